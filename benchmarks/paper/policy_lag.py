@@ -37,7 +37,7 @@ from gala_worker.environments.base import WithoutAttributes
 from gala_worker.model import ActorCritic, make_policy
 from gala_worker.model.batch import forward_batch
 from gala_worker.model.flat import FlatState
-from gala_worker.rollout import Collector
+from gala_worker.rollout import Collector, Stepper
 
 SIMULATORS = 32
 ARMS = ("V-trace", "uncorrected")
@@ -152,17 +152,17 @@ def train(task: str, arm: str, lag: int, seed: int, steps: int | None = None) ->
     # A frozen policy acts in torch, as the learner computes, so that both arms are bit for bit equal without a lag.
     acting.requires_grad_(False)
     learner = Impala(policy, flat, hyper, torch.float32)
-    collector = Collector(
+    length = settings.rollout_length
+    stepper = Stepper(
         simulators,
         acting,
-        rollout_length=settings.rollout_length,
-        clip_rewards=False,
-        compute_type=torch.float32,
-        device=torch.device("cpu"),
         seed=seed * 1000,
+        compute_type=torch.float32,
+        rollout_length=length,
         record=True,
         observe=False,
     )
+    collector = Collector(stepper, clip_rewards=False)
     versions = deque([flat.vector.clone()], maxlen=lag + 1)
     done, episodes = 0, []
     while done < steps:
@@ -174,7 +174,7 @@ def train(task: str, arm: str, lag: int, seed: int, steps: int | None = None) ->
         learner.update(batch, done / steps)
         versions.append(flat.vector.clone())
         done += rollout.num_steps
-        episodes += [(done, episode.return_) for episode in collector.pop_episodes()]
+        episodes += [(done, episode.return_) for episode in simulators.pop_episodes()]
     simulators.close()
     late = [score for when, score in episodes if when > 0.9 * steps]
     return Result(

@@ -23,7 +23,7 @@ from gala_worker.environments import make_simulators
 from gala_worker.evaluation.episodes import evaluate
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
-from gala_worker.rollout import Collector
+from gala_worker.rollout import Collector, Stepper
 from gala_worker.rollout.rewards import ReturnStatistics, configure_rewards
 
 SPEC: Final = parse(
@@ -66,16 +66,9 @@ class Half:
             for name, tensor in self.learner.optimizer.state.items():
                 tensor.copy_(origin.learner.optimizer.state[name])
         clips, normalisation = configure_rewards(SPEC, self.statistics)
-        self.collector = Collector(
-            simulators,
-            self.policy,
-            rollout_length=SPEC.hyperparameters.rollout_length,
-            clip_rewards=clips,
-            normalise_rewards=normalisation,
-            compute_type=torch.float32,
-            device=torch.device("cpu"),
-            seed=seed,
-        )
+        length = SPEC.hyperparameters.rollout_length
+        stepper = Stepper(simulators, self.policy, seed=seed, compute_type=torch.float32, rollout_length=length)
+        self.collector = Collector(stepper, clip_rewards=clips, normalise_rewards=normalisation)
         self.steps = 0
 
     def train_until(self, steps: int) -> None:

@@ -20,7 +20,7 @@ from typing import Any, Final
 import torch
 from torch import Tensor
 
-from gala_worker.algorithms.gala import Gala
+from gala_worker.algorithms.gossiping import GossipAlgorithm
 
 sys.path.extend(str(Path(__file__).parents[1] / folder) for folder in ("shared", "simulators"))
 
@@ -52,7 +52,7 @@ class InstantMean:
         self._steps: list[Tensor] = []
         self._shared: Tensor | None = None
 
-    def attach(self, algorithm: Gala) -> None:
+    def attach(self, algorithm: GossipAlgorithm) -> None:
         """Take over a learner's trained parameters. Its observation statistics are still gossiped."""
         parameters, ring = algorithm.setup.flat.trainable, algorithm.ring
         shared = self._shared = parameters.clone() if self._shared is None else self._shared

@@ -63,16 +63,18 @@ def measure(size: dict[str, Any], rounds: int) -> dict[str, Any]:
     """Return the sizes, the milliseconds, and the lowest, median and highest ratio of each rival's to ours."""
     with VirtualRun({"algorithm": OURS, "environment": {"id": TASK}, "learners": 1, "totalSteps": 10**5} | size) as run:
         run.train(BUFFER_STEPS)
-        learner, hyper = run.learners[0].algorithm._learner, run.plan.spec.hyperparameters
+        learner, hyper = run.learners[0].algorithm, run.plan.spec.hyperparameters
 
         def train() -> None:
             for _ in range(CALL_STEPS):
-                learner._sac.step(learner.sampler.draw(), hyper.learning_rate)
-            learner.optimizer.finish_steps()
+                learner.rule.step(learner.experience, hyper.learning_rate, 1.0)
+            learner.rule.finish_steps(learner.experience)
 
         sizes: dict[str, Any] = {
-            "actor": [each.out_features for each in learner._policy.trunk.modules() if type(each) is torch.nn.Linear],
-            "critic": [weight.shape[2] for weight in learner._policy.critics.online[:-2:2]],
+            "actor": [
+                each.out_features for each in learner.rule.policy.trunk.modules() if type(each) is torch.nn.Linear
+            ],
+            "critic": [weight.shape[2] for weight in learner.rule.policy.critics.online[:-2:2]],
             "minibatch": hyper.minibatch_steps or DEFAULT_MINIBATCH_STEPS,
         }
         contenders = {OURS: train} | {name: make_rival(package, **sizes) for name, package in PACKAGES.items()}

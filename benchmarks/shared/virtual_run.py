@@ -37,6 +37,7 @@ from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture,
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.gossip.pacing import ExchangePacer
 from gala_worker.gossip.relay import Relay
+from gala_worker.rollout import Hooks
 from gala_worker.training import agent as agents
 
 sys.path.append(str(Path(__file__).parents[2] / "tests/support"))
@@ -68,6 +69,7 @@ class VirtualRun(contextlib.ExitStack):
         slowness: Mapping[int, float] | None = None,
         make_environments: Callable[[int], Sequence[Any]] | None = None,
         folder: Path | None = None,
+        training_rewards: Callable[[Any, Tensor], Tensor] | None = None,
     ) -> None:
         """Plan the run.
 
@@ -76,6 +78,7 @@ class VirtualRun(contextlib.ExitStack):
             make_environments: returns a rank's environments for `VirtualSimulators`, which have their own times. By
                 default the spec's simulators step in lockstep.
             folder: where `save` writes the checkpoints. The learners resume from those that are there.
+            training_rewards: stands for that of the run's callbacks, which are not called.
         """
         super().__init__()
         run = parse({"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "run"}, "spec": spec})
@@ -84,6 +87,7 @@ class VirtualRun(contextlib.ExitStack):
         self.learners: list[VirtualLearner] = []
         self._slowness, self._make_environments = slowness or {}, make_environments
         self._random = np.random.default_rng(self.plan.seed)
+        self._training_rewards = training_rewards
         self._coroutines: list[Any] = []
         self._folder, self._generators = folder, list[torch.Generator]()
         self._waiting: list[Any] = []
@@ -111,12 +115,13 @@ class VirtualRun(contextlib.ExitStack):
         self.learners = [learner for learner, _ in made]
         for rank, ((agent, algorithm, counters), generator_state) in enumerate(made):
             take_step = partial(self._take_step, rank, agent.simulators, list_timed(agent.simulators))
-            collector = agent.begin(algorithm, counters, seed_offset=counters.updates, between_steps=take_step)
-            assert collector is not None
+            hooks = Hooks(between_steps=take_step, training_rewards=self._training_rewards)
+            stepper = agent.begin(algorithm, seed_offset=counters.updates, hooks=hooks)
+            assert stepper is not None
             if generator_state is not None:
-                collector.restore_rng_state(generator_state)
-            self._generators.append(collector.generator)
-            algorithm.begin(collector, counters)
+                stepper.restore_rng_state(generator_state)
+            self._generators.append(stepper.generator)
+            algorithm.begin(stepper, counters)
             self._coroutines.append(coroutine := greenlet.greenlet(partial(self._train, algorithm, counters)))
             self.network.schedule(0.0, coroutine.switch)
             self.callback(coroutine.throw)

@@ -62,7 +62,7 @@ def write_plan(file: Path, folder: Path, learners: int | None) -> int:
 
 def serve_rounds(contender: str, folder: Path, rank: int) -> None:
     """Run one learner. It pauses until a line of standard input gives a round's steps, and answers with JSON."""
-    from gala_worker.algorithms.gala import Gala
+    from gala_worker.algorithms.gossiping import GossipAlgorithm
     from gala_worker.learner.worker import Worker
     from gala_worker.system.config import WorkerConfig
 
@@ -72,12 +72,12 @@ def serve_rounds(contender: str, folder: Path, rank: int) -> None:
     if contender == PLAIN:
         mock.patch("gala_worker.model.numpy.numpy_mlp.is_supported", return_value=False).start()
         mock.patch("gala_worker.algorithms.optimizers.rmsprop.SMALL", 0).start()
-    step, began, until = Gala.step, Counter[str](), 0
+    step, began, until = GossipAlgorithm.step, Counter[str](), 0
 
     def read_totals(steps: int) -> Counter[str]:
         return Counter({"steps": steps, "cpu": time.process_time(), **total_seconds()})
 
-    def step_in_rounds(self: Gala, counters: Any, *, measure: bool) -> Any:
+    def step_in_rounds(self: GossipAlgorithm, counters: Any, *, measure: bool) -> Any:
         nonlocal began, until
         if counters.steps >= until:
             print(json.dumps(read_totals(counters.steps) - began), flush=True)
@@ -88,7 +88,7 @@ def serve_rounds(contender: str, folder: Path, rank: int) -> None:
             began = read_totals(counters.steps)
         return step(self, counters, measure=measure)
 
-    mock.patch.object(Gala, "step", step_in_rounds).start()
+    mock.patch.object(GossipAlgorithm, "step", step_in_rounds).start()
     Worker(WorkerConfig(rank=rank, plan_file=folder / "plan.json", output_dir=folder, threads=1, incarnation=1)).run()
 
 

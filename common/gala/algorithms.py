@@ -60,6 +60,14 @@ class AlgorithmTraits:
     former_defaults: Mapping[str, Any] = field(default_factory=dict)
     """The defaults that earlier versions gave to new runs; see `gala.spec.checks.former_defaults`."""
 
+    @property
+    def revisits_steps(self) -> bool:
+        """Whether a learner keeps its steps and learns from them more than once.
+
+        Its simulators then reset within the step, and a callback can change its rewards.
+        """
+        return self.replays or self.update == "PPO"
+
     def role(self, rank: int) -> str:
         """Return the role of a rank."""
         return self.server_role if self.server_role is not None and rank == 0 else self.default_role

@@ -10,13 +10,14 @@ import pytest
 import torch
 
 from batched_environments import describe, make_collector
+from collectors import build_collector
 from gala.spec import Hyperparameters, Policy
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.algorithms.updates.returns import compute_targets
 from gala_worker.environments import Transition, make_simulators
 from gala_worker.model import ActorCritic, make_policy
 from gala_worker.model.flat import FlatState
-from gala_worker.rollout import Collector
+from gala_worker.rollout import Collector, Hooks
 from gala_worker.rollout.rewards import ReturnStatistics, RewardNormalisation
 from gala_worker.system import time_shares
 from gpu_process import on_gpu
@@ -82,14 +83,13 @@ def make(
     simulators = ScriptedSimulators()
     spec = Policy(normalize_observations=normalise, recurrent=recurrent)
     policy = make_policy(simulators.observation_space, simulators.action_space, spec, seed=1)
-    collector = Collector(
+    collector = build_collector(
         simulators,
         policy,
         rollout_length=T,
         clip_rewards=clip,
         normalise_rewards=normalise_rewards,
         compute_type=torch.float32,
-        device=torch.device("cpu"),
         seed=seed,
         record=record,
     )
@@ -138,7 +138,7 @@ def test_rewards_are_normalised_after_they_are_clipped_and_either_end_ends_a_ret
 def test_replayed_values_are_those_of_acting_and_the_last_is_the_bootstrap(recurrent: bool) -> None:
     collector, simulators, policy = make(recurrent=recurrent)
     for _ in range(3):
-        first_state = collector._cache._state
+        first_state = collector.stepper.cache._state
         rollout = collector.collect()
         replayed = rollout.cache.replay()
         torch.testing.assert_close(replayed.values, rollout.values[:-1])
@@ -181,7 +181,7 @@ def test_only_the_simulators_steps_count_as_their_time(monkeypatch: pytest.Monke
     collector, simulators, _ = make()
     # On this clock, a simulator step takes 1 second and the call before it, which is part of acting, 10.
     calls: list[None] = []
-    collector._between_steps = lambda: calls.append(None)
+    collector.stepper.hooks = Hooks(between_steps=lambda: calls.append(None))
     monkeypatch.setattr(time_shares, "perf_counter", lambda: len(simulators.actions) + 10 * len(calls))
     monkeypatch.setattr(time_shares, "_totals", time_shares._Totals())
     collector.collect()

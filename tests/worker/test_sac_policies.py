@@ -14,8 +14,8 @@ from gala.formats.model_card import read_metadata
 from gala.formats.notices import Kind
 from gala.report.read import read_run
 from gala_worker import export
-from gala_worker.algorithms.replay import store
-from gala_worker.algorithms.replay.parts import read_part
+from gala_worker.algorithms.replay.storage import store
+from gala_worker.algorithms.replay.storage.parts import read_part
 from gala_worker.evaluation.differences import compare_outputs
 from gala_worker.finalize import finalize
 from gala_worker.model.distributions import make_distribution

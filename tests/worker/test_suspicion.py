@@ -26,7 +26,7 @@ def train(monkeypatch):
         spec = {"algorithm": "GALA-PPO", "environment": environment, "learners": 1, "totalSteps": steps, "seed": 1}
         with VirtualRun(spec | {"policy": {"hiddenSizes": [16]}} | fields) as run:
             run.train()
-            return run.learners[0].algorithm._collector.suspicion
+            return run.learners[0].algorithm.consumer.stepper.suspicion
 
     return train
 

@@ -22,7 +22,7 @@ from gala_worker.environments import Simulators, Transition, make_simulators
 from gala_worker.learner import loop as learner
 from gala_worker.observability import monitor, server
 from gala_worker.observability.health import LearnerHeartbeat
-from gala_worker.rollout import Collector
+from gala_worker.rollout import Collector, Stepper
 from gala_worker.training import agent, checkpoint_manager
 from waiting import eventually
 from worker_harness import STEPS_PER_UPDATE, WEIGHT, ScriptedAlgorithm, WorkerHarness, over_after
@@ -35,14 +35,19 @@ def harness(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> WorkerHarness:
 
 @pytest.fixture
 def collecting(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
-    """The options of every collector that a worker makes."""
+    """The options of every stepper that a worker makes, with those of its collector."""
     seen_values = []
 
-    def make(*arguments, **options):
+    def make_stepper(*arguments, **options):
         seen_values.append(options)
-        return Collector(*arguments, **options)
+        return Stepper(*arguments, **options)
 
-    monkeypatch.setattr(agent, "Collector", make)
+    def make_collector(stepper, **options):
+        seen_values[-1] |= options
+        return Collector(stepper, **options)
+
+    monkeypatch.setattr(agent, "Stepper", make_stepper)
+    monkeypatch.setattr("gala_worker.algorithms.base.Collector", make_collector)
     return seen_values
 
 
@@ -149,13 +154,13 @@ def test_checkpoints_and_the_final_model_store_the_push_sum_weight(harness):
 def test_training_time_and_action_rng_state_are_checkpointed_and_restored(harness):
     harness.write_plan()
     assert harness.run(over_after(2))
-    state = harness.algorithm.collector.generator.get_state()
+    state = harness.algorithm.stepper.generator.get_state()
     model = load_model(harness.learner() / names.FINAL_DIRECTORY / names.MODEL_FILE)
     kept = checkpoint.load_latest(harness.learner() / names.CHECKPOINTS_DIRECTORY, model.schema_hash)
     assert torch.equal(kept.tensors[ACTION_GENERATOR], state)
     assert kept.counters["wallSeconds"] > 0
     assert harness.run(over_after(3))
-    assert torch.equal(harness.algorithm.collector.generator.get_state(), state)
+    assert torch.equal(harness.algorithm.stepper.generator.get_state(), state)
     later = checkpoint.load_latest(harness.learner() / names.CHECKPOINTS_DIRECTORY, model.schema_hash)
     assert later.counters["wallSeconds"] > kept.counters["wallSeconds"]
 
@@ -171,7 +176,7 @@ def test_an_unusable_rng_state_is_replaced_on_resume(harness, caplog, size: int)
     caplog.set_level("INFO")
     harness.write_plan()
     assert harness.run(over_after(2))
-    state = harness.algorithm.collector.generator.get_state()
+    state = harness.algorithm.stepper.generator.get_state()
     schema = load_model(harness.learner() / names.FINAL_DIRECTORY / names.MODEL_FILE).schema_hash
     folder = harness.learner() / names.CHECKPOINTS_DIRECTORY
     kept = checkpoint.load_latest(folder, schema)
@@ -179,7 +184,7 @@ def test_an_unusable_rng_state_is_replaced_on_resume(harness, caplog, size: int)
     checkpoint.save(folder, kept)
     assert harness.run(over_after(3))
     assert caplog.text.count("action RNG state not restored") == 1
-    drawn = harness.algorithm.collector.generator.get_state()
+    drawn = harness.algorithm.stepper.generator.get_state()
     assert drawn.shape == state.shape
     assert not torch.equal(drawn, state)
 
@@ -210,7 +215,7 @@ def test_return_statistics_survive_a_restart(harness):
 
     def act(algorithm: ScriptedAlgorithm, counters: Counters) -> None:
         known.append(counters.return_statistics.count)
-        algorithm.collector.collect()
+        algorithm.consumer.collect()
         algorithm.over = True
 
     harness.write_plan()
@@ -285,7 +290,7 @@ def test_a_slow_rollout_beats_and_stops_between_steps(harness, monkeypatch):
     monkeypatch.setattr(monitor, "LearnerHeartbeat", CountingHeartbeat)
     monkeypatch.setattr(agent, "make_simulators", make)
     harness.write_plan(hyperparameters={"rolloutLength": 100})
-    assert not harness.run(lambda algorithm, counters: algorithm.collector.collect())
+    assert not harness.run(lambda algorithm, counters: algorithm.consumer.collect())
     assert steps_at == [1, 2, 3]
     assert list((harness.learner() / names.CHECKPOINTS_DIRECTORY).iterdir())
 

@@ -2,7 +2,7 @@
 
 A part has COUNT steps, and FIRST, about the run's steps before them, sorts it among the others. No two processes use
 the same name, and a part never changes, so whoever has its name has its content.
-`gala_worker.algorithms.replay.parts` describes that.
+`gala_worker.algorithms.replay.storage.parts` describes that.
 """
 
 from __future__ import annotations

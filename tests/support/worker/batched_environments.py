@@ -13,6 +13,7 @@ import torch
 from gymnasium import spaces
 from gymnasium.vector import AutoresetMode, VectorEnv
 
+from collectors import build_collector
 from gala.spec import Environment, RunSpec
 from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.environments import Simulators, make_simulators
@@ -43,7 +44,7 @@ def make_spec(environment: dict[str, Any], **fields: Any) -> RunSpec:
 
 def make_collector(simulators: Simulators, policy: Any, length: int, **options: Any) -> Collector:
     options = {"clip_rewards": False, "compute_type": torch.float32, "seed": 1, "record": True, **options}
-    return Collector(simulators, policy, rollout_length=length, device=policy.device, **options)
+    return build_collector(simulators, policy, rollout_length=length, **options)
 
 
 def train_and_score(spec: RunSpec, updates: int = 15, device: str = "cpu") -> float:

@@ -10,6 +10,7 @@ import numpy as np
 import torch
 from gymnasium import spaces
 
+from collectors import build_collector
 from gala.spec import Hyperparameters, Policy
 from gala_worker.algorithms.updates.a2c import A2C, Update
 from gala_worker.algorithms.updates.ppo import PPO
@@ -17,7 +18,7 @@ from gala_worker.environments import Transition
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
-from gala_worker.rollout import Collector, Rollout
+from gala_worker.rollout import Rollout
 from gala_worker.rollout.rewards import ReturnStatistics, RewardNormalisation
 from plain_path import plain_path
 
@@ -130,14 +131,13 @@ class Learner:
             self.rule: A2C | PPO = A2C(self.policy, self.flat, hyper)
             if algorithm == "PPO":
                 self.rule = PPO(self.policy, self.flat, hyper, compute_type=torch.float32, seed=seed)
-            self.collector = Collector(
+            self.collector = build_collector(
                 self.simulators,
                 self.policy,
                 rollout_length=hyper.rollout_length,
                 clip_rewards=False,
                 normalise_rewards=RewardNormalisation(hyper.discount, ReturnStatistics()),
                 compute_type=torch.float32,
-                device=torch.device("cpu"),
                 seed=seed,
                 record=algorithm == "PPO",
             )

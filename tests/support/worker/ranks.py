@@ -9,6 +9,7 @@ from typing import Any
 
 import torch
 
+from collectors import build_collector
 from gala.plan import RunPlan
 from gala.spec.mode import Traits
 from gala_worker.algorithms.base import PolicySetup, Setup
@@ -18,7 +19,7 @@ from gala_worker.checkpointing.state import Counters, capture, restore_training_
 from gala_worker.environments import make_simulators
 from gala_worker.model import ActorCritic, make_policy
 from gala_worker.model.flat import FlatState
-from gala_worker.rollout import Collector
+from gala_worker.rollout import Collector, Stepper
 from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.training.algorithm_factory import make_algorithm
 from waiting import PATIENCE_SECONDS
@@ -43,13 +44,12 @@ class Agent:
         self.flat = FlatState(self.policy, self.policy.gossiped_buffers())
 
     def collector(self, seed: int, **options: Any) -> Collector:
-        return Collector(
+        return build_collector(
             self.simulators,
             self.policy,
             rollout_length=self.run.spec.hyperparameters.rollout_length,
             clip_rewards=False,
             compute_type=torch.float32,
-            device=CPU,
             seed=seed,
             **options,
         )
@@ -88,7 +88,10 @@ class Rank(Agent):
             take_state=self.take_state,
             traits=Traits.guess(run.spec),
         )
+        raw = run.spec.hyperparameters.model_copy(update={"reward_clipping": False, "normalize_rewards": False})
         self.acting = PolicySetup(
+            spec=run.spec.model_copy(update={"hyperparameters": raw}),
+            num_rows=self.simulators.num_simulators,
             policy=self.policy,
             observation_space=self.simulators.observation_space,
             compute_type=torch.float32,
@@ -98,14 +101,18 @@ class Rank(Agent):
 
     def begin(self, seed: int | None = None) -> None:
         """Start the algorithm, after its `open`. `seed` seeds the simulators, and defaults to the rank's seed."""
-        collector = None
-        if self.algorithm.acts:
-            collector = self.collector(
-                self.setup.me.seed if seed is None else seed,
-                record=self.algorithm.records,
-                observe=self.algorithm.observes,
+        stepper, algorithm = None, self.algorithm
+        if algorithm.acts:
+            stepper = Stepper(
+                self.simulators,
+                self.policy,
+                seed=self.setup.me.seed if seed is None else seed,
+                compute_type=torch.float32,
+                rollout_length=self.run.spec.hyperparameters.rollout_length,
+                record=algorithm.records,
+                observe=algorithm.observes,
             )
-        self.algorithm.begin(collector, self.counters)
+        algorithm.begin(stepper, self.counters)
 
     def state(self) -> bytes:
         """Serialise the state for a joining learner."""

@@ -12,7 +12,7 @@ import torch
 from gymnasium import spaces
 from gymnasium.vector import AutoresetMode, SyncVectorEnv
 
-from gala_worker.algorithms.replay.minibatch import Losses
+from gala_worker.algorithms.replay.sac.minibatch import Losses
 
 with mock.patch.object(sys, "path", [str(Path(__file__).parents[3] / "benchmarks/shared"), *sys.path]):
     from virtual_run import VirtualRun
@@ -40,7 +40,11 @@ def make_run(task, steps, *, learners=1, simulators=4, independent=False, hyper=
 
 
 def list_learners(run):
-    return [learner.algorithm.replay for learner in run.learners]
+    return [learner.algorithm for learner in run.learners]
+
+
+def take_minibatch(learner):
+    return learner.rule.take_minibatch(learner.experience)
 
 
 def replace_gradients(run, on_step=lambda rank, batch: None):
@@ -51,8 +55,8 @@ def replace_gradients(run, on_step=lambda rank, batch: None):
             on_step(rank, batch)
             return Losses(*torch.zeros(3))
 
-        assert callable(learner._sac._differentiate)
-        learner._sac._differentiate = differentiate
+        assert callable(learner.rule.sac._differentiate)
+        learner.rule.sac._differentiate = differentiate
 
 
 @torch.no_grad()

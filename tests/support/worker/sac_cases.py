@@ -6,7 +6,7 @@ from gymnasium import spaces
 from torch import nn
 
 import network_cases
-from gala_worker.algorithms.replay.learner import FIRST_STEPS
+from gala.spec.learning import FIRST_STEPS
 
 VECTOR = spaces.Box(-1, 1, (3,))
 LARGE, SMALL = (spaces.Box(0, 255, (size, size, 3), np.uint8) for size in (36, 8))

@@ -17,7 +17,7 @@ from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
 from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.checkpointing.state import Counters
 from gala_worker.learner.worker import Worker
-from gala_worker.rollout import Collector
+from gala_worker.rollout import Stepper
 from gala_worker.system.config import WorkerConfig
 from gala_worker.training import agent
 from gala_worker.transport.stats import GossipStats
@@ -32,7 +32,7 @@ class ScriptedAlgorithm(Algorithm):
     """Counts, and calls the test after every step."""
 
     after_step: Callable[[ScriptedAlgorithm, Counters], None]
-    collector: Collector | None = None
+    stepper: Stepper | None = None
     over = False
     closed = False
     is_saved = False
@@ -48,8 +48,10 @@ class ScriptedAlgorithm(Algorithm):
         self.is_behind = is_behind
         return None
 
-    def begin(self, collector: Collector | None, counters: Counters) -> None:
-        self.collector = collector
+    def begin(self, stepper: Stepper | None, counters: Counters) -> None:
+        self.stepper = stepper
+        if stepper is not None:
+            self.make_collector(stepper, self.plan.spec, counters)
 
     def step(self, counters: Counters, *, measure: bool) -> Update | None:
         counters.updates += 1

@@ -39,7 +39,7 @@ def watch(run, seconds):
         for _ in range(seconds):
             run.network.advance(1)
             for check, (_, algorithm, counters) in zip(checks, run.learners, strict=True):
-                check.on_tick(Training(run.plan, counters, algorithm, None), run.network.now)
+                check.on_tick(Training(run.plan, counters, algorithm), run.network.now)
     return dict(channel.pending)
 
 

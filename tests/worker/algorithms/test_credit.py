@@ -9,17 +9,17 @@ from gymnasium import spaces
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from collectors import build_collector
 from gala import names
 from gala.spec import parse
 from gala.spec.batch import LEAST_CREDIT
 from gala.spec.mode import Traits, choose_mode
+from gala_worker.algorithms.gala_ppo import RollingUpdate
 from gala_worker.algorithms.updates.ppo import PPO
-from gala_worker.algorithms.updates.rolling import RollingUpdate
 from gala_worker.algorithms.updates.window import split_rollout
 from gala_worker.environments import Transition
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
-from gala_worker.rollout import Collector
 from random_learner import NO_RING
 
 EPOCHS, ROUNDING = 4, 1e-3
@@ -61,7 +61,7 @@ def measure(simulators, length, steps, policy=(), **hyperparameters):
     )
     ppo = PPO(network, FlatState(network, network.gossiped_buffers()), spec.hyperparameters, compute_type=torch.float32)
     options = {"clip_rewards": False, "compute_type": torch.float32, "device": torch.device("cpu"), "seed": 1}
-    collector = Collector(simulators, network, rollout_length=length, record=True, **options)
+    collector = build_collector(simulators, network, rollout_length=length, record=True, **options)
     ppo.set_batch(mode.batch, collector)
     rolling = RollingUpdate(ppo, ppo.hyperparameters, collector)
     uses, sums, load = *np.zeros((2, steps + 8 * length, rows)), rolling._load

@@ -6,16 +6,16 @@ import pytest
 import torch
 
 import fake_cuda
+from collectors import build_collector
 from gala.spec import Environment, Hyperparameters, Policy
+from gala_worker.algorithms.gala_ppo import RollingUpdate
 from gala_worker.algorithms.optimizers.adam import Adam
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.algorithms.updates.ppo import PPO
-from gala_worker.algorithms.updates.rolling import RollingUpdate
 from gala_worker.environments import make_simulators
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.model.normalisation.vectors import RunningNormalisation
-from gala_worker.rollout import Collector
 from gpu_process import on_fake_gpu, on_gpu
 from random_learner import NO_RING
 
@@ -49,7 +49,7 @@ def test_the_host_waits_once_per_step_and_twice_per_update(algorithm: str, envir
     hyper = Hyperparameters(epochs=2, minibatches=3, normalize_advantages=True)
     rule = PPO(policy, flat, hyper, compute_type=torch.float32) if algorithm == "PPO" else A2C(policy, flat, hyper)
     options = {"rollout_length": T, "clip_rewards": False, "compute_type": torch.float32, "seed": 1}
-    collector = Collector(simulators, policy, device=device, record=algorithm == "PPO", **options)
+    collector = build_collector(simulators, policy, record=algorithm == "PPO", **options)
     for measures in (False, False, True):  # the first rollout updates the observation statistics at every step
         start = fake_cuda.count_host_waits()
         update = rule.update(collector.collect(), 0.0, measure_update=measures)
@@ -70,7 +70,7 @@ def test_a_rolling_update_waits_once_more_per_step(environment: str, count: int,
     hyper = Hyperparameters(rollout_length=T, epochs=4, minibatches=6, recompute_advantages=True, discount=0.5)
     ppo = PPO(policy, flat, hyper, compute_type=torch.float32)
     options = {"rollout_length": T, "clip_rewards": False, "compute_type": torch.float32, "seed": 1}
-    collector = Collector(simulators, policy, device=device, record=True, **options)
+    collector = build_collector(simulators, policy, record=True, **options)
     rolling = RollingUpdate(ppo, hyper, collector)
     rolling.update(NO_RING, 0.0, independent=False)
     start, steps = fake_cuda.count_host_waits(), int(ppo.optimizer.state["optimizer.steps"])

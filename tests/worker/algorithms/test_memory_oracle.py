@@ -13,11 +13,12 @@ import numpy as np
 import pytest
 import torch
 
+from collectors import build_collector
 from gala.formats.mode import Batch
 from gala.spec import Environment, Hyperparameters, Policy
+from gala_worker.algorithms.gala_ppo import RollingUpdate
 from gala_worker.algorithms.updates import torch_gradient
 from gala_worker.algorithms.updates.ppo import PPO
-from gala_worker.algorithms.updates.rolling import RollingUpdate
 from gala_worker.algorithms.updates.sequences import draw_minibatches
 from gala_worker.algorithms.updates.window import Contents
 from gala_worker.environments.pool.process import Limits
@@ -25,7 +26,6 @@ from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.model.sequences import find_first_steps
-from gala_worker.rollout import Collector
 from gpu_process import on_fake_gpu
 from random_learner import NO_RING
 
@@ -67,9 +67,7 @@ def start(memory, order, *, crash_rate=0.0, device="cpu", **settings):
             ppo = PPO(policy, FlatState(policy, policy.gossiped_buffers()), hyper, compute_type=torch.float32)
             ppo.optimizer = mock.Mock(finish_steps=lambda: [1.0])
             options = {"clip_rewards": False, "compute_type": torch.float32, "seed": 1, "record": True}
-            collector = Collector(
-                simulators, policy, rollout_length=8, device=torch.device(device), discount=DISCOUNT, **options
-            )
+            collector = build_collector(simulators, policy, rollout_length=8, discount=DISCOUNT, **options)
             yield SimpleNamespace(ppo=ppo, hyper=hyper, collector=collector, oracle=Oracle(policy, simulators, Diary))
         finally:
             simulators.close()

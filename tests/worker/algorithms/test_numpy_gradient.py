@@ -40,7 +40,7 @@ def test_rollouts_gradients_and_updates_equal_those_of_torch(algorithm: str, act
         if algorithm == "PPO":
             assert_close(dataclasses.asdict(rollout.recording), dataclasses.asdict(expected_rollout.recording))
         assert_close(np.stack(fast.simulators.actions), np.stack(plain.simulators.actions))
-        assert torch.equal(fast.collector.generator.get_state(), plain.collector.generator.get_state())
+        assert torch.equal(fast.collector.stepper.generator.get_state(), plain.collector.stepper.generator.get_state())
         assert not expected.is_skipped
         assert_close(update.loss._asdict(), {name: each.detach() for name, each in expected.loss._asdict().items()})
         assert update.step == pytest.approx(expected.step, rel=1e-3)

@@ -11,6 +11,7 @@ import pytest
 import torch
 from torch import Tensor
 
+from collectors import build_collector
 from dummy_transitions import assert_dummies_do_not_matter
 from gala.spec import GalaRun, Hyperparameters, Policy, parse
 from gala_worker.algorithms.optimizers.outer_momentum import OuterMomentum
@@ -26,7 +27,7 @@ from gala_worker.environments import make_simulators
 from gala_worker.model import ActorCritic, make_policy
 from gala_worker.model.batch import forward_batch
 from gala_worker.model.flat import FlatState
-from gala_worker.rollout import Collector, Rollout
+from gala_worker.rollout import Rollout
 from plain_path import plain_path
 
 VALUE, ENTROPY, CLIP = 0.5, 0.01, 0.2
@@ -157,13 +158,12 @@ class Learner:
         )
         self.flat = FlatState(self.policy, self.policy.gossiped_buffers())
         self.ppo = PPO(self.policy, self.flat, self.hyper, compute_type=torch.float32)
-        self.collector = Collector(
+        self.collector = build_collector(
             self.simulators,
             self.policy,
             rollout_length=self.hyper.rollout_length,
             clip_rewards=False,
             compute_type=torch.float32,
-            device=torch.device("cpu"),
             seed=1,
             record=True,
         )

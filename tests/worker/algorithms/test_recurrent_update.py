@@ -14,12 +14,12 @@ import pytest
 import torch
 from torch import Tensor
 
+from collectors import build_collector
 from gala.spec import Hyperparameters, Policy
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
-from gala_worker.rollout import Collector
 from toy_environments import Make
 
 pytestmark = pytest.mark.slow
@@ -142,13 +142,12 @@ def test_updates_are_those_of_one_episode_after_another(make: Make, algorithm: s
     if is_ppo:
         learner = PPO(policy, flat, hyper, compute_type=torch.float32, seed=SEED)
         optimizer = torch.optim.Adam(net.values(), lr=0.01, eps=0.01)
-    collector = Collector(
+    collector = build_collector(
         simulators,
         policy,
         rollout_length=T,
         clip_rewards=False,
         compute_type=torch.float32,
-        device=torch.device("cpu"),
         seed=SEED,
         record=is_ppo,
     )

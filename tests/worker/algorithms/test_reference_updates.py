@@ -43,7 +43,7 @@ def train(name, *, plain):
     learner = Learner(algorithm, actions, 2, plain=plain or "recurrent" in changes, **settings)
     parameters, random = learner.flat.trainable, np.random.default_rng(0)
     start = parameters.copy_(torch.from_numpy(random.normal(0, 0.2, len(parameters)))).clone()
-    learner.collector.generator.manual_seed(0)
+    learner.collector.stepper.generator.manual_seed(0)
     if weight and algorithm == "PPO":
         learner.rule.momentum = OuterMomentum(parameters)
         learner.rule.momentum.weight = weight

@@ -9,15 +9,12 @@ import pytest
 import torch
 
 from gala.spec import Hyperparameters
+from gala_worker.algorithms.gala_ppo import RollingUpdate
+from gala_worker.algorithms.updates.rate_factor import MAX_RATE_FACTOR, adapt_rate_factor, choose_nominal_factor
 from gala_worker.algorithms.updates.returns import compute_targets
-from gala_worker.algorithms.updates.rolling import (
-    MAX_RATE_FACTOR,
-    RollingUpdate,
-    adapt_rate_factor,
-    choose_nominal_factor,
-)
 from gala_worker.algorithms.updates.window import Window, split_rollout
 from gala_worker.model.batch import forward_batch
+from gala_worker.rollout import Hooks
 from random_learner import ACTIONS, VECTOR, Learner
 
 both_paths = pytest.mark.parametrize("plain", [False, True], ids=["numpy", "torch"])
@@ -112,7 +109,7 @@ def test_every_sample_is_used_epochs_times(epochs, minibatches):
 def test_an_update_has_the_optimiser_steps_of_a_whole_rollout_and_fewer_while_the_window_fills(epochs, minibatches):
     learner, counts, rollouts = Roller(epochs=epochs, minibatches=minibatches), [], []
     learner.simulators.end_rate = 0.0
-    learner.collector.after_rollout = lambda: rollouts.append(len(learner.simulators.actions))
+    learner.collector.stepper.hooks = Hooks(after_rollout=lambda: rollouts.append(len(learner.simulators.actions)))
     for _ in range(3):
         before = learner.optimizer_steps
         learner.roll()

@@ -40,7 +40,7 @@ def train(monkeypatch):
         spec = {"algorithm": "GALA-PPO", "environment": environment, "learners": 4, "totalSteps": 12_288, "seed": 1}
         with VirtualRun(spec | {"hyperparameters": SETTINGS | dict(hyper)} | changes) as run, Channel() as channel:
             agent, algorithm, counters = run.learners[0]
-            training, step = Training(run.plan, counters, algorithm, algorithm._collector), algorithm.step
+            training, step = Training(run.plan, counters, algorithm), algorithm.step
             check = BatchCheck()
             algorithm.step = lambda *args, **options: check.on_update(training, step(*args, **options))
             run.train()

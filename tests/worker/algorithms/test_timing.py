@@ -12,14 +12,14 @@ import numpy as np
 import pytest
 import torch
 
+from collectors import build_collector
 from doubles.simulators import VirtualSimulators
 from gala.spec import Hyperparameters, Policy
+from gala_worker.algorithms.gala_ppo import RollingUpdate
 from gala_worker.algorithms.updates.gradient import Terms
 from gala_worker.algorithms.updates.ppo import PPO
-from gala_worker.algorithms.updates.rolling import RollingUpdate
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
-from gala_worker.rollout import Collector
 from gala_worker.rollout.rewards import ReturnStatistics, RewardNormalisation
 from random_learner import NO_RING
 
@@ -46,14 +46,13 @@ class Trainer:
         self.policy = make_policy(*spaces, Policy(**dict(policy)), seed=3)
         flat = FlatState(self.policy, self.policy.gossiped_buffers())
         self.ppo = PPO(self.policy, flat, hyper, compute_type=torch.float32)
-        collector = Collector(
+        collector = build_collector(
             simulators,
             self.policy,
             rollout_length=hyper.rollout_length,
             clip_rewards=False,
             normalise_rewards=RewardNormalisation(hyper.discount, ReturnStatistics()),
             compute_type=torch.float32,
-            device=torch.device("cpu"),
             seed=300,
             discount=hyper.discount,
             record=True,

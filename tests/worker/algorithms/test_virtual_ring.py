@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from gala_worker.algorithms.optimizers.adam import STEPS
-from gala_worker.algorithms.updates import rolling
+from gala_worker.algorithms.updates import rate_factor
 from gala_worker.algorithms.updates.gradient import Terms
 from gala_worker.evaluation.episodes import evaluate, make_evaluation_simulators
 
@@ -96,7 +96,7 @@ def measure_drift(make_run, learners, *, slowness=1, kls=(), hyper=(), **options
         for rank, learner in enumerate(run.learners):
             learner.agent.flat.gradient[: 1 + (rank == learners - 1)] = -0.1
             terms = Terms(0.0, 0.0, 0.0, 0.0, dict(kls).get(rank, 0.0), 0.0, 1)
-            learner.algorithm._learner.gradient.differentiate = lambda chosen, objective, terms=terms: terms
+            learner.algorithm._rule.gradient.differentiate = lambda chosen, objective, terms=terms: terms
         run.network.advance(6 * slowness * LENGTH * STEP_SECONDS)  # until the slowest learner's rate has settled
         before, steps = run.average(), count_optimiser_steps(run)
         run.network.advance(5 * slowness * LENGTH * STEP_SECONDS)
@@ -123,7 +123,7 @@ def draw_ring(seed):
 def test_under_a_constant_gradient_a_ring_moves_as_far_as_one_learner_with_all_its_steps(make_run, seed, monkeypatch):
     settings = draw_ring(seed)
     if settings["learners"] > 8:
-        monkeypatch.setattr(rolling, "MAX_CORRECTED_FACTOR", 64, raising=False)
+        monkeypatch.setattr(rate_factor, "MAX_CORRECTED_FACTOR", 64)
     assert measure_drift(make_run, **settings)[0] == pytest.approx(1, rel=0.1), settings
 
 
@@ -144,7 +144,7 @@ def test_a_high_kl_takes_the_correction_back(make_run):
 def test_without_the_relay_a_slow_learner_keeps_its_share_and_the_others_their_pace(make_run, monkeypatch):
     settings = {"learners": 4, "slowness": 4, "gossip": {"relay": False}}
     pace, share = measure_drift(make_run, **settings)
-    monkeypatch.setattr(rolling, "MAX_CORRECTED_FACTOR", 1)
+    monkeypatch.setattr(rate_factor, "MAX_CORRECTED_FACTOR", 1)
     uncorrected_pace, uncorrected_share = measure_drift(make_run, **settings)
     assert (pace > 0.9, uncorrected_pace < 0.55) == (True, True), (pace, uncorrected_pace)
     assert share == pytest.approx(uncorrected_share, rel=0.1)
@@ -181,7 +181,7 @@ def test_a_slow_learner_does_not_lower_the_score_of_the_others():
 def test_it_keeps_most_of_its_share_when_its_kl_alone_is_above_the_limit(make_run, monkeypatch):
     settings = {"learners": 3, "slowness": 3, "gossip": {"relay": False}, "kls": {2: 1.0}}
     _, share = measure_drift(make_run, **settings)
-    monkeypatch.setattr(rolling, "MAX_CORRECTED_FACTOR", 1)
+    monkeypatch.setattr(rate_factor, "MAX_CORRECTED_FACTOR", 1)
     assert share > 0.8 * measure_drift(make_run, **settings)[1]
 
 
@@ -191,7 +191,7 @@ def test_a_learners_part_of_the_batch_follows_the_number_of_learners(make_run, i
     clocks, hyper = [Clock(1), Clock(1)], {"stepsPerUpdate": 128, "epochs": 8, "minibatches": 8, "discount": 0.5}
     with make_run([clocks], hyper, independent=independent, policy=policy) as run:
         _, algorithm, counters = run.learners[0]
-        gradient, seen = algorithm._learner.gradient, set()
+        gradient, seen = algorithm._rule.gradient, set()
 
         def check_rollout(rollout, *, load=gradient.load, **options):
             """Each step has the observation and the action that its simulator had."""

@@ -8,18 +8,19 @@ import pytest
 import torch
 from gymnasium import spaces
 
+from collectors import build_collector
 from gala.errors import SimulatorError
 from gala.spec import Environment, Hyperparameters, Policy
+from gala_worker.algorithms.gala_ppo import RollingUpdate
 from gala_worker.algorithms.updates.credit import CreditGuard
 from gala_worker.algorithms.updates.ppo import PPO
-from gala_worker.algorithms.updates.rolling import RollingUpdate
 from gala_worker.algorithms.updates.window import Window
 from gala_worker.environments import make_simulators
 from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
-from gala_worker.rollout import Collector, RolloutInterrupted
+from gala_worker.rollout import Hooks, RolloutInterrupted
 from gala_worker.rollout.actors import TorchActor
 from gpu_process import on_fake_gpu
 from random_learner import NO_RING
@@ -51,13 +52,12 @@ class Trainer:
         self.flat = FlatState(self.policy, self.policy.gossiped_buffers())
         self.hyper = hyper = Hyperparameters(**{"rollout_length": 8, "minibatches": 2, "gae_lambda": 0.5} | settings)
         self.ppo = PPO(self.policy, self.flat, hyper, compute_type=torch.float32)
-        self.collector = Collector(
+        self.collector = build_collector(
             self.simulators,
             self.policy,
             rollout_length=hyper.rollout_length,
             clip_rewards=False,
             compute_type=torch.float32,
-            device=torch.device(device),
             seed=1,
             discount=hyper.discount,
             record=True,
@@ -161,7 +161,7 @@ def test_an_update_has_its_rows_and_a_stop_does_not_wait_for_a_simulator(tmp_pat
         gates = [tmp_path / f"gate-{index}" for index in range(2)]
         for gate in gates:
             gate.touch()
-        trainer.collector.while_waiting = mock.Mock(side_effect=RolloutInterrupted)
+        trainer.collector.stepper.hooks = Hooks(while_waiting=mock.Mock(side_effect=RolloutInterrupted))
         with pytest.raises(RolloutInterrupted):
             trainer.update(rolls=True)
         for gate in gates:
@@ -280,8 +280,8 @@ def test_training_rewards_replace_those_of_the_environment_but_not_the_scores(ro
         return -transitions.observations[:, 1]
 
     with Trainer("Clock", 1, policy={}, rollout_length=7) as trainer:
-        trainer.collector.training_rewards = compute
+        trainer.collector.stepper.hooks = Hooks(training_rewards=compute)
         trainer.update(rolls=rolls)
         learned_from = trainer.rolling._loaded.rollout if rolls else trainer.collector._last
         assert learned_from.rewards[:, 0].tolist() == [-step for step in range(7)]
-        assert [each.return_ for each in trainer.collector.pop_episodes()] == [1 + 2 + 3, 4 + 5 + 6]
+        assert [each.return_ for each in trainer.collector.stepper.simulators.pop_episodes()] == [1 + 2 + 3, 4 + 5 + 6]

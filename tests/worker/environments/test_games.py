@@ -107,7 +107,7 @@ def test_masks_hold_in_training_and_evaluation_while_an_agent_has_left(masks) ->
         policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=1)
         collector = make_collector(simulators, policy, 21)
         collector.collect()
-        assert collector.pop_episodes() == [Episode((4 + 10) / 2, 10)] * 4
+        assert collector.stepper.simulators.pop_episodes() == [Episode((4 + 10) / 2, 10)] * 4
     with Player(spec, 3) as player:
         result = player.evaluate(mode="sampled", seed=1)
     assert (result.returns, result.episode_steps) == ((7, 7, 7), (10, 10, 10))

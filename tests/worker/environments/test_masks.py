@@ -12,6 +12,7 @@ import pytest
 import torch
 from gymnasium import spaces
 
+from collectors import build_collector
 from ended_run import make_plan
 from gala.errors import SimulatorError
 from gala.spec import Environment, Policy
@@ -21,7 +22,6 @@ from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.environments.vector import EPISODES_BEFORE_WARNING
 from gala_worker.model import make_policy
-from gala_worker.rollout import Collector
 from gala_worker.training.agent import Agent
 from masked_environments import FORMS, SEATS, FarWall, NativeSeats, ScriptedInfos, Seats
 from toy_environments import Make, step
@@ -49,9 +49,9 @@ def test_a_new_policy_takes_only_legal_actions(make: Make, form: str, pairs: boo
     assert (space.inner.shape, space.mask_size) == ((1,), SEATS + 3 * pairs)  # the mask entry is no observation
     policy = make_policy(space, simulators.action_space, Policy(), seed=0)
     options = {"rollout_length": 4 * SEATS, "clip_rewards": False, "compute_type": torch.float32}
-    collector = Collector(simulators, policy, device=CPU, seed=3, **options)
+    collector = build_collector(simulators, policy, seed=3, **options)
     collector.collect()
-    assert collector.pop_episodes() == [Episode(SEATS - 1.0, SEATS - 1)] * 8
+    assert collector.stepper.simulators.pop_episodes() == [Episode(SEATS - 1.0, SEATS - 1)] * 8
 
 
 def test_the_rows_hold_the_observation_and_the_mask(make: Make) -> None:

@@ -14,13 +14,13 @@ import torch
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
+from collectors import build_collector
 from gala.spec import Environment, Policy
 from gala_worker.environments.pool import failures
 from gala_worker.environments.pool.calls import MAX_LISTED
 from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.model import make_policy
-from gala_worker.rollout import Collector
 from gala_worker.system.notices import Channel
 from waiting import PATIENCE_SECONDS
 
@@ -55,7 +55,9 @@ def test_every_finished_step_reaches_the_learner_once_and_no_seed_repeats(
     pool, _ = start("Ledger", 4, processes, at_once=at_once, kwargs=kwargs)
     policy = make_policy(pool.observation_space, pool.action_space, Policy(), seed=0)
     options = {"clip_rewards": False, "compute_type": torch.float32, "device": torch.device("cpu"), "seed": 5}
-    collector = Collector(pool, policy, rollout_length=8, record=True, observe=False, discount=DISCOUNT, **options)
+    collector = build_collector(
+        pool, policy, rollout_length=8, record=True, observe=False, discount=DISCOUNT, **options
+    )
     learned = [[] for _ in range(4)]
 
     def read(kind, row):

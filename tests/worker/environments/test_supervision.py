@@ -13,6 +13,7 @@ import psutil
 import pytest
 import torch
 
+from collectors import build_collector
 from gala.errors import SimulatorError
 from gala.processes.supervisor import build_worker_environment
 from gala.spec import Environment, Policy
@@ -25,7 +26,6 @@ from gala_worker.environments.pool.failures import HEALTHY_STEPS, RestartBudget
 from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.model import make_policy
-from gala_worker.rollout import Collector
 from waiting import PATIENCE_SECONDS
 
 LIMITS = Limits(step_seconds=PATIENCE_SECONDS, start_seconds=PATIENCE_SECONDS, max_restarts=10)
@@ -102,7 +102,7 @@ def test_a_cut_off_episode_is_bootstrapped_and_its_lost_step_is_not_learned_from
     policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=0)
     options = {"clip_rewards": False, "compute_type": torch.float32, "device": torch.device("cpu"), "seed": 0}
     faults = iter([None, None, tmp_path / "signal-0"])
-    collector = Collector(simulators, policy, rollout_length=6, record=True, discount=0.9, **options)
+    collector = build_collector(simulators, policy, rollout_length=6, record=True, discount=0.9, **options)
     sent = simulators.send
     simulators.send = lambda actions: ((file := next(faults, None)) and file.touch(), sent(actions))
     rollout = collector.collect_segment(6, lambda rows, steps: False, independent=independent).rollout

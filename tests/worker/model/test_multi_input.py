@@ -15,6 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import signposts
+from collectors import build_collector
 from gala.spec import Hyperparameters, Policy
 from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.environments import Simulators
@@ -57,13 +58,12 @@ def test_packed_observations_survive_a_round_trip(parts: dict[str, Any], batch: 
 
 def collector_of(simulators: Simulators, steps: int) -> tuple[Collector, ActorCritic]:
     policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=1)
-    collector = Collector(
+    collector = build_collector(
         simulators,
         policy,
         rollout_length=steps,
         clip_rewards=False,
         compute_type=torch.float32,
-        device=torch.device("cpu"),
         seed=1,
         record=True,
     )

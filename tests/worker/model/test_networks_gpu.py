@@ -3,13 +3,13 @@
 import pytest
 import torch
 
+from collectors import build_collector
 from gala.spec import Environment, Hyperparameters, Policy
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.checkpointing.state import Counters, capture, restore
 from gala_worker.environments import make_simulators
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
-from gala_worker.rollout import Collector
 from gpu_process import on_gpu
 
 pytestmark = [pytest.mark.slow, pytest.mark.gpu, pytest.mark.usefixtures("gpu_processes")]
@@ -25,7 +25,7 @@ def test_an_update_is_made_and_a_checkpoint_restored(network: str, raw: bool) ->
     policies = [make_policy(*spaces, Policy.model_validate(fields), seed=seed).to(device) for seed in (1, 2)]
     first, second = (FlatState(policy, policy.gossiped_buffers()) for policy in policies)
     options = {"rollout_length": 12, "clip_rewards": False, "compute_type": torch.float32, "seed": 1}
-    collector = Collector(simulators, policies[0], device=device, **options)
+    collector = build_collector(simulators, policies[0], **options)
     assert not A2C(policies[0], first, Hyperparameters()).update(collector.collect(), 0.0).is_skipped
     assert restore([capture(first, {}, Counters())], 0, second, {})
     assert torch.equal(second.gather(), first.gather())
@@ -44,7 +44,7 @@ def test_a_module_that_moves_itself_to_the_gpu_trains_there_and_plays_on_the_cpu
     learner, player = make_policy(*spaces, spec, seed=1).to(device), make_policy(*spaces, spec, seed=2)
     first, second = (FlatState(policy, policy.gossiped_buffers()) for policy in (learner, player))
     options = {"rollout_length": 12, "clip_rewards": False, "compute_type": torch.float32, "seed": 1}
-    collector = Collector(simulators, learner, device=device, **options)
+    collector = build_collector(simulators, learner, **options)
     assert not A2C(learner, first, Hyperparameters()).update(collector.collect(), 0.0).is_skipped
     rows = simulators.reset(0)
     for _ in range(2):  # the second time, only a buffer has changed

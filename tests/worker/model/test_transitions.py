@@ -13,6 +13,7 @@ from gala_worker.environments import make_simulators
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.model import make_policy
 from gala_worker.model.transitions import select_transitions
+from gala_worker.rollout import Hooks
 from gala_worker.training.simulator_watch import choose_limits
 
 OPTIONS = {"seed": 1, "resets_at_once": True, "keeps_last": True}
@@ -53,8 +54,7 @@ def test_both_hooks_get_the_last_observations_the_raw_rewards_and_the_privileged
     with closing(make_simulators_of(kind)) as simulators:
         settings = Policy.model_validate({"critic": {"privileged": ["secret"]}})
         policy = make_policy(simulators.observation_space, simulators.action_space, settings, seed=1)
-        collector = make_collector(simulators, policy, 8)
-        collector.training_rewards = on_rewards
+        collector = make_collector(simulators, policy, 8, hooks=Hooks(training_rewards=on_rewards))
         for _ in range(30):  # the window's ring buffer wraps twice
             segment = collector.collect_segment(window.next_rows, lambda *_: False, independent=kind == "pooled")
             if (contents := window.append(segment)) is not None:

@@ -8,8 +8,8 @@ from gala.formats import worker_status
 from gala.formats.notices import Kind
 from gala_worker.checkpointing import checkpoint
 from gala_worker.environments import Episode
+from gala_worker.environments.vector import VectorSimulators
 from gala_worker.observability.metrics import read_notices
-from gala_worker.rollout import Collector
 from gala_worker.system.notices import notify
 from worker_harness import STEPS_PER_UPDATE, WorkerHarness, over_after
 
@@ -75,7 +75,7 @@ def test_a_fall_back_to_an_older_checkpoint_is_a_notice(harness):
 
 def test_episodes_are_published_with_their_steps_successes_and_info(harness, monkeypatch):
     episodes = [Episode(1.0, 5, True, {"distance": 2.0}), Episode(3.0, 5, False, {"distance": 4.0}), Episode(5.0, 5)]
-    monkeypatch.setattr(Collector, "pop_episodes", lambda collector: [episodes.pop(0)])
+    monkeypatch.setattr(VectorSimulators, "pop_episodes", lambda simulators: [episodes.pop(0)])
     assert harness.run(over_after(3))
     status, record = harness.worker.learner.monitor.status(), harness.records("train")[-1]
     assert status["recentReturns"] == [[10, 1.0], [20, 3.0], [30, 5.0]]

@@ -12,7 +12,7 @@ import safetensors.numpy
 from gala import storage
 from gala.errors import RunError, UsageError
 from gala.formats import conventions, replay_files
-from gala_worker.algorithms.replay.store import list_parts
+from gala_worker.algorithms.replay.storage.store import list_parts
 from gala_worker.finalize import finalize
 from gala_worker.learner import loop
 from gala_worker.learner.worker import Worker
@@ -53,7 +53,7 @@ class Lone(WorkerHarness):
 
         self._monkeypatch.setattr("slow_dial.time", SimpleNamespace(sleep=sleep))
         assert worker.run() == finishes
-        return worker.learner._algorithm.replay.buffer.steps.rewards.tolist()
+        return worker.learner._algorithm.experience.buffer.steps.rewards.tolist()
 
     def losses(self):
         return [each["text"] for each in self.events() if each.get("noticeKind") == "ExperienceLost"]

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 import torch
 
+from collectors import build_collector
 from doubles.fleet import small_plan
 from doubles.network import MemoryNetwork
 from gala.spec import Environment, Hyperparameters, Policy
@@ -18,7 +19,6 @@ from gala_worker.environments import make_simulators
 from gala_worker.gossip.peer import GossipPeer
 from gala_worker.model import ActivationCache, make_policy
 from gala_worker.model.flat import FlatState
-from gala_worker.rollout import Collector
 from gala_worker.system.hardware.device import choose_device, configure_torch, current_selection
 from gala_worker.training.agent import Agent
 from gpu_process import on_gpu
@@ -60,13 +60,12 @@ def test_a_learner_on_a_gpu_makes_updates_that_are_finite() -> None:
     flat = FlatState(policy, policy.gossiped_buffers())
     before = flat.vector.clone()
     algorithm = A2C(policy, flat, Hyperparameters())
-    collector = Collector(
+    collector = build_collector(
         simulators,
         policy,
         rollout_length=T,
         clip_rewards=True,
         compute_type=torch.bfloat16,
-        device=device,
         seed=1,
     )
     for _ in range(3):

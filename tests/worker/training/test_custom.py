@@ -30,6 +30,7 @@ from gala_worker.checkpointing.model_file import export_model
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture
 from gala_worker.evaluation.episodes import EvaluationInterrupted
 from gala_worker.evaluation.evaluators import make_evaluator
+from gala_worker.rollout import Hooks
 from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.training.custom import CustomAgent
 from ports import free_ports
@@ -149,7 +150,7 @@ def test_models_start_equal_and_rngs_differ_by_rank_and_restart() -> None:
     assert [agent._trainer.task.rank for agent in agents] == [0, 1]
     drawn = []
     for agent, offset in ((agents[0], 0), (agents[1], 0), (agents[0], 7), (agents[0], 0)):
-        agent.begin(None, Counters(), seed_offset=offset, between_steps=lambda: None)  # type: ignore[arg-type]
+        agent.begin(None, seed_offset=offset, hooks=Hooks())  # type: ignore[arg-type]
         drawn.append(float(torch.rand(())))
     assert len(set(drawn)) == 3
     assert drawn[0] == drawn[3]

@@ -33,7 +33,9 @@ def start(monkeypatch):
             {"algorithm": algorithm, "environment": {"id": "CartPole-v1"}, "callbacks": entries}
         )
         callbacks = Callbacks(spec)
-        callbacks.start(types.SimpleNamespace(algorithm=None))
+        callbacks.start(
+            types.SimpleNamespace(algorithm=types.SimpleNamespace(note_callback=lambda callback, changes: None))
+        )
         return callbacks
 
     return start

@@ -14,12 +14,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, ClassVar, Final, Protocol
+from typing import Any, ClassVar, Final, Literal, Protocol
 
 import gymnasium
 import torch
 from torch import Tensor
 
+from gala.algorithms import ALGORITHMS
 from gala.errors import UsageError
 from gala.formats.mode import Mode
 from gala.plan import LearnerPlan, RunPlan
@@ -30,7 +31,8 @@ from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode
 from gala_worker.model import ActorCritic
 from gala_worker.model.flat import FlatState
-from gala_worker.rollout import Collector
+from gala_worker.rollout import Collector, Consumer, Stepper
+from gala_worker.rollout.rewards import configure_rewards
 from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.system.user_code.source_hashes import SourceHashes
 from gala_worker.transport.grpc.tls import MutualTls
@@ -80,10 +82,12 @@ class PolicySetup:
     """The observation space of one simulator, as `policy` receives it."""
     compute_type: torch.dtype
     """The precision of the trunks: float32 or bfloat16."""
-    num_rows: int | None = None
-    """B, if it is not `spec.environment.simulators`: in a game of several agents, each agent has a row."""
-    spec: RunSpec | None = None
+    num_rows: int
+    """B. It is not `spec.environment.simulators` in a game of several agents, where each agent has a row."""
+    spec: RunSpec
     """The run's spec, with what the environment's own wrappers have changed in it."""
+    reserve_steps: Callable[[int], None] = lambda steps: None
+    """Raises UsageError if that many recorded steps cannot fit into the memory."""
     sources: SourceHashes | None = None
     """The code that makes the steps, if the algorithm stores them."""
 
@@ -122,6 +126,8 @@ class Algorithm(ABC):
         """Build everything that needs neither the network nor simulators."""
         self.setup = setup
         self.plan = setup.plan
+        self.consumer: Consumer | None = None
+        """What takes the simulators' transitions. None before `begin`, and on ranks that do not act."""
         self.batch_watch: BatchWatch | None = None
         self.decide_mode(None)
 
@@ -130,11 +136,23 @@ class Algorithm(ABC):
         traits = replace(self.setup.traits, seen=self.batch_watch.seen) if self.batch_watch else self.setup.traits
         self._began, self.decision = began, choose_mode(self.plan.spec, traits, began)
 
-    def watch_batch(self, collector: Collector) -> None:
-        """Let the mode follow the collector's rewards and episodes, if the learners share a batch."""
+    def make_collector(self, stepper: Stepper | None, spec: RunSpec, counters: Counters) -> Collector:
+        """Make a collector the `consumer`. If the learners share a batch, the mode follows its rewards and episodes."""
+        assert stepper is not None
+        hyper, (clips, normalisation) = spec.hyperparameters, configure_rewards(spec, counters.return_statistics)
         if (batch := self.mode.batch) is not None:
-            self.batch_watch = BatchWatch(len(collector.observations), batch.horizon, self._decide_again)
-            collector.on_steps = self.batch_watch.add_steps
+            self.batch_watch = BatchWatch(len(stepper.columns), batch.horizon, self._decide_again)
+        collector = self.consumer = Collector(
+            stepper,
+            clip_rewards=clips,
+            discount=hyper.discount,
+            normalise_rewards=normalisation,
+            reward_range=None if hyper.reward_range is None else hyper.reward_bounds,
+            max_reward=self.max_reward,
+            trace=None if ALGORITHMS[spec.algorithm].update == "V-trace" else hyper.trace,
+            on_steps=None if self.batch_watch is None else self.batch_watch.add_steps,
+        )
+        return collector
 
     def _decide_again(self) -> None:
         self.decide_mode(self._began)
@@ -150,8 +168,8 @@ class Algorithm(ABC):
 
     @property
     def records(self) -> bool:
-        """Whether rollouts must keep their observations: `Collector(record=True)`."""
-        return False
+        """Whether rollouts must keep their observations: `Stepper(record=True)`."""
+        return ALGORITHMS[self.plan.spec.algorithm].revisits_steps
 
     @property
     def is_waiting(self) -> bool:
@@ -198,8 +216,8 @@ class Algorithm(ABC):
         raise lost
 
     @abstractmethod
-    def begin(self, collector: Collector | None, counters: Counters) -> None:
-        """Join the other ranks at the position in `counters`. `collector` is None if this rank does not act."""
+    def begin(self, stepper: Stepper | None, counters: Counters) -> None:
+        """Join the other ranks at the position in `counters`. `stepper` is None if this rank does not act."""
 
     @abstractmethod
     def step(self, counters: Counters, *, measure: bool) -> UpdateResult | None:
@@ -215,13 +233,19 @@ class Algorithm(ABC):
         """
 
     def pop_episodes(self) -> Sequence[Episode]:
-        """Return the episodes that ended since the last call, for algorithms without a `Collector`."""
+        """Return the episodes that ended since the last call, for algorithms without a `Stepper`."""
         return ()
 
     def set_plan(self, plan: RunPlan) -> None:
         """Switch to a plan of a newer epoch that still includes this rank."""
         self.plan = plan
         self._decide_again()
+
+    def note_callback(self, callback: str, changes: Literal["simulators", "rewards"]) -> None:  # noqa: B027 optional
+        """Note that the steps depend on a callback's code and kwargs. It may come before `begin`."""
+
+    def set_task(self, task: str) -> None:  # noqa: B027 only stored steps outlast their task
+        """Name the simulators' task. It may come before `begin`."""
 
     def refresh_progress(self) -> None:  # noqa: B027 only gossip learners hear of progress between their updates
         """Bring the counters up to date with the other ranks' steps, also during a rollout."""

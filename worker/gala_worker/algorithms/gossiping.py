@@ -15,7 +15,7 @@ from gala_worker.checkpointing.state import Counters
 from gala_worker.gossip.diagnostics import open_diagnostics
 from gala_worker.gossip.isolation import Isolation
 from gala_worker.gossip.peer import GossipPeer
-from gala_worker.rollout import Collector
+from gala_worker.rollout import Stepper
 from gala_worker.transport.grpc.transport import GrpcTransport
 from gala_worker.transport.stats import GossipStats
 
@@ -68,6 +68,11 @@ class GossipAlgorithm(Algorithm):
         return self._ring
 
     @property
+    def has_begun(self) -> bool:
+        """Whether `begin` has ended."""
+        return self._ring is not None
+
+    @property
     def is_waiting(self) -> bool:
         return self._peer.is_waiting
 
@@ -83,7 +88,7 @@ class GossipAlgorithm(Algorithm):
             seconds, give_up=self.setup.stopping, is_behind=is_behind, max_bytes=self.max_state_bytes
         )
 
-    def begin(self, collector: Collector | None, counters: Counters) -> None:
+    def begin(self, stepper: Stepper | None, counters: Counters) -> None:
         if self._diagnostics is not None:
             self._diagnostics.start(counters.updates, self.setup.flat.trainable)
         self._peer.mode = self.mode

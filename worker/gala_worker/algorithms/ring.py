@@ -11,7 +11,7 @@ from typing import Any, Final
 from gala_worker.algorithms.base import WAIT_SECONDS, Setup
 from gala_worker.algorithms.catch_up import CatchUp
 from gala_worker.algorithms.progress import Progress
-from gala_worker.algorithms.updates.rolling import MIN_CONTRIBUTORS
+from gala_worker.algorithms.updates.rate_factor import MIN_CONTRIBUTORS
 from gala_worker.checkpointing.state import Counters
 from gala_worker.gossip.pacing import ExchangePacer
 from gala_worker.gossip.peer import GossipPeer

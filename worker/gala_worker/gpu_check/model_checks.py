@@ -9,8 +9,8 @@ import torch
 from torch import Tensor
 
 from gala.spec import Hyperparameters
-from gala_worker.algorithms.replay.minibatch import Minibatch
-from gala_worker.algorithms.replay.sac import SAC
+from gala_worker.algorithms.replay.sac.minibatch import Minibatch
+from gala_worker.algorithms.replay.sac.step import SAC
 from gala_worker.model import ActorCritic
 from gala_worker.model.batch import forward_batch
 from gala_worker.model.cache.rollout import ActivationCache

@@ -37,10 +37,11 @@ from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture,
 from gala_worker.evaluation.background import describe_occupied
 from gala_worker.learner.long_calls import LongCalls
 from gala_worker.learner.startup import copy_frozen_tensors, fetch_other_states, load_frozen_tensors
+from gala_worker.observability.correction_record import begin_record
 from gala_worker.observability.monitor import Monitor
 from gala_worker.observability.telemetry import describe_network
-from gala_worker.plan_file import PlanFile, describe_conventions
-from gala_worker.rollout import Collector, RolloutInterrupted
+from gala_worker.plan_file import PlanFile
+from gala_worker.rollout import Hooks, RolloutInterrupted, Stepper
 from gala_worker.storage.learner import LearnerStorage
 from gala_worker.system.config import WorkerConfig
 from gala_worker.system.lifecycle import stop_signals
@@ -105,10 +106,10 @@ class Learner:
         self.is_removed = False
         """Whether the plan no longer has this rank."""
         self._counters = Counters(epoch=plan.epoch)
-        self._collector: Collector | None = None
+        self._stepper: Stepper | None = None
         """None on ranks that do not act, and until training starts."""
         self._generator = torch.Generator()
-        """The action RNG; replaced by the collector's on ranks that act."""
+        """The action RNG; replaced by the stepper's on ranks that act."""
         self._checks: list[Check] = []
         """Empty until training starts."""
         self._next_record, self._next_report = 0.0, math.inf
@@ -255,22 +256,20 @@ class Learner:
         # A rank without checkpoints cannot tell a restart from a first start by its counters.
         seed_offset = self._counters.updates if self._checkpoints else self._algorithm.setup.incarnation
         self._start_callbacks()  # before the first reset, so that they can prepare the simulators
-        self._collector = self._calls.call(
-            self._agent.begin,
-            self._algorithm,
-            self._counters,
-            seed_offset=seed_offset,
+        description = self._agent.flat.schema.description
+        hooks = Hooks(
+            on_observations=begin_record(self._plan, description, self.monitor.metrics, self._counters),
             between_steps=self._between_steps,
+            while_waiting=self._while_waiting,
+            call_step=self._calls.call,
+            after_rollout=self._after_rollout,
+            training_rewards=self._callbacks.compute_rewards if self._callbacks.changes_rewards else None,
         )
-        if self._collector is not None:
-            self._generator = self._collector.generator
-            self._collector.while_waiting, self._collector.call_step = self._while_waiting, self._calls.call
-            if self._plan.spec.callbacks:
-                self._collector.after_rollout = self._after_rollout
-            if self._callbacks.changes_rewards:
-                self._collector.training_rewards = self._callbacks.compute_rewards
+        self._stepper = self._calls.call(self._agent.begin, self._algorithm, seed_offset=seed_offset, hooks=hooks)
+        if self._stepper is not None:
+            self._generator = self._stepper.generator
             if generator_state is not None:
-                self._collector.restore_rng_state(generator_state)
+                self._stepper.restore_rng_state(generator_state)
         evaluation, occupied = self._plan.spec.evaluation, describe_occupied(self._plan.spec)
         if occupied and (evaluation.stop_at_return is not None or evaluation.patience is not None):
             raise SimulatorError(f"spec.evaluation: stopAtReturn and patience need scores, but {occupied}{REFUSAL}")
@@ -279,7 +278,7 @@ class Learner:
             training.enter_context(self._checkpoints.saving_on_error(self._counters, self._generator))
         training.callback(setattr, self._calls, "save", lambda: None)  # a learner that has failed is not saved again
         self.monitor.training_since = time.monotonic()
-        self._algorithm.begin(self._collector, self._counters)
+        self._algorithm.begin(self._stepper, self._counters)
         self.monitor.telemetry.publish(self._counters, self._algorithm.stats())
         self._checks = list(self._make_checks())
         self._announce_setup()
@@ -292,13 +291,13 @@ class Learner:
         environment = self._plan.spec.environment
         yield SkippedUpdates(environment.id, self._me, self.monitor.metrics, must_learn=self._algorithm.must_learn)
         yield AvoidedSuccess(environment)
-        if isinstance(self._agent, Agent) and self._collector is not None:
-            yield from self._agent.make_checks(self._algorithm, self._collector, self._counters)
+        if isinstance(self._agent, Agent) and self._algorithm.consumer is not None:
+            yield from self._agent.make_checks(self._algorithm, self._algorithm.consumer, self._counters)
         yield TrafficCheck(self._me.rank)
 
     @property
     def _training(self) -> Training:
-        return Training(self._plan, self._counters, self._algorithm, self._collector)
+        return Training(self._plan, self._counters, self._algorithm)
 
     def _start_callbacks(self) -> None:
         agent, algorithm, telemetry = self._agent, self._algorithm, self.monitor.telemetry
@@ -308,12 +307,13 @@ class Learner:
         )
 
     def _after_rollout(self) -> None:
-        self._take_episodes()
-        self._callbacks.after_rollout()
+        if self._plan.spec.callbacks:
+            self._take_episodes()
+            self._callbacks.after_rollout()
 
     def _take_episodes(self) -> None:
         """Pass on the episodes that have ended since the last call."""
-        episodes = (self._collector or self._algorithm).pop_episodes()
+        episodes = (self._stepper.simulators if self._stepper else self._algorithm).pop_episodes()
         self.monitor.telemetry.on_update(None, episodes, self._counters)
         for check in self._checks:
             check.on_episodes(episodes)
@@ -335,7 +335,6 @@ class Learner:
             log.info("network: %s", worker_status.network({worker_status.NETWORK: network}))
             self.monitor.metrics.event("network", **network)
         self._announce_mode()
-        notify(describe_conventions(self._plan))
         spec, agent = self._plan.spec, self._agent
         for warning in describe_unused_fields(spec, agent.findings if isinstance(agent, Agent) else None):
             notify(warning)
@@ -386,7 +385,7 @@ class Learner:
             training = self._training
             for check in self._checks:
                 check.on_update(training, update)
-            if not (has_callbacks and self._collector):  # otherwise later episodes wait for the next `on_rollout`
+            if not (has_callbacks and self._stepper):  # otherwise later episodes wait for the next `on_rollout`
                 self._take_episodes()
             self.monitor.telemetry.on_update(update, (), counters)
             self._callbacks.after_update(is_made=update is not None)
@@ -442,11 +441,11 @@ class Learner:
         """Log the algorithm's events, refresh /status, and write a `train` record if one is due."""
         # Later than the next tick between short updates, so that those have no reports from within.
         self._next_report = now + 1.5 * TICK_SECONDS
-        pending_steps = self._collector.pending_steps if self._collector else 0
+        pending_steps = self._algorithm.consumer.pending_steps if self._algorithm.consumer else 0
         self._announce_mode()
         for event in self._algorithm.events():
             self.monitor.metrics.event(**event)
-        suspicion = self._collector.suspicion if self._collector else None
+        suspicion = self._stepper.suspicion if self._stepper else None
         self.monitor.check_simulators(suspicion.log_odds if suspicion else 0.0)
         for check in self._checks:
             check.on_tick(self._training, time.monotonic())

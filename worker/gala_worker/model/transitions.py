@@ -14,7 +14,7 @@ from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.policy import ActorCritic
 
 
-class Outcomes(NamedTuple):
+class RawOutcomes(NamedTuple):
     """The results of T steps in B simulators as the environment gave them, on the host."""
 
     rewards: npt.NDArray[np.float32]
@@ -74,7 +74,7 @@ def select_transitions(
     actions: Tensor,
     ended: Tensor,
     positions: Tensor,
-    outcomes: Outcomes,
+    outcomes: RawOutcomes,
     *,
     normalised: bool,
 ) -> Transitions:

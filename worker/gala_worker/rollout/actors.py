@@ -1,4 +1,4 @@
-"""The policy as a collector runs it: in NumPy for the built-in MLP on a CPU, and otherwise in torch.
+"""The policy as a stepper runs it: in NumPy for the built-in MLP on a CPU, and otherwise in torch.
 
 Shapes: K of the B simulators act at once. A batch is an array for `NumpyActor`, and a tensor for `TorchActor`.
 """

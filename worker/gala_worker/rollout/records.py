@@ -11,7 +11,7 @@ from torch import Tensor
 
 from gala_worker.environments.base import Flags
 from gala_worker.model.cache.rollout import ActivationCache
-from gala_worker.model.transitions import Outcomes
+from gala_worker.model.transitions import RawOutcomes
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +27,7 @@ class Recording:
     starts: Tensor
     parameters: Tensor
     state: Tensor | None
-    outcomes: Outcomes | None = None
+    outcomes: RawOutcomes | None = None
     states: Tensor | None = None
     """[T + 1, B, H], the recurrent state before each step of a segment or window. Whole rollouts have only `state`."""
     firsts: npt.NDArray[np.intp] | None = None
@@ -77,8 +77,10 @@ class Segment(NamedTuple):
     """[B], the steps of each simulator."""
     ended: Flags
     """[S, B], the ends of episodes, on the host."""
+    rewards: npt.NDArray[np.float32]
+    """[N], the raw rewards of the valid steps."""
     cut: Flags | None = None
-    """[S, B], those of them that are due to a failure, if there are any."""
+    """[S, B], the ends that are due to a failure, if there are any."""
 
 
 def find_cut_steps(cut: Flags, ended: Flags, trace: float) -> Flags:

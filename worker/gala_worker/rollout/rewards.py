@@ -45,6 +45,12 @@ class ReturnStatistics:
         self.variance += share * (variance - self.variance + (1.0 - share) * delta**2)
 
 
+def clips_rewards(spec: RunSpec) -> bool:
+    """Return whether the run clips rewards to [-1, 1]."""
+    asked = spec.hyperparameters.reward_clipping
+    return is_atari(spec.environment.id) if asked is None else asked
+
+
 def configure_rewards(spec: RunSpec, statistics: ReturnStatistics) -> tuple[bool, RewardNormalisation | None]:
     """Return whether the run clips rewards, and its reward normalisation, if any.
 
@@ -54,7 +60,7 @@ def configure_rewards(spec: RunSpec, statistics: ReturnStatistics) -> tuple[bool
     largest = max(map(abs, hyper.reward_bounds))
     if (1 - hyper.discount) * max(abs(statistics.mean), math.sqrt(statistics.variance)) > largest:
         statistics.count, statistics.mean, statistics.variance = 0, 0.0, 0.0
-    clips = is_atari(spec.environment.id) if hyper.reward_clipping is None else hyper.reward_clipping
+    clips = clips_rewards(spec)
     normalises = not clips if hyper.normalize_rewards is None else hyper.normalize_rewards
     return clips, RewardNormalisation(hyper.discount, statistics) if normalises else None
 

@@ -37,7 +37,7 @@ MAX_ENTRIES: Final = 16
 """The entries of an action and of an observation, and the values of a discrete action, that have features."""
 
 
-class Steps(NamedTuple):
+class Attempts(NamedTuple):
     """S steps of B simulators."""
 
     parameters: Tensor
@@ -56,11 +56,11 @@ class Suspicion:
         self.log_odds = 0.0
         """The logarithm of the odds for "the actions cause failures" against "they do not"."""
         self._distribution, self._generator = distribution, torch.Generator().manual_seed(0)
-        self._history: deque[Steps] = deque()
+        self._history: deque[Attempts] = deque()
         self._sums = self._centre = torch.zeros(())
         self._has_varied = torch.zeros((), dtype=torch.bool)
 
-    def add(self, steps: Steps, failed: Flags) -> None:
+    def add(self, steps: Attempts, failed: Flags) -> None:
         """Take a segment, in which the steps `failed` [S, B] have broken their simulators.
 
         Raises: SimulatorError once the actions are shown to be the cause.

@@ -1,6 +1,6 @@
 """The policy and simulators that the built-in algorithms train.
 
-`worker` creates an `Agent` at its start. `learner` asks it for the algorithm, and calls `begin` to collect rollouts.
+`worker` creates an `Agent` at its start. `learner` asks it for the algorithm, and calls `begin` for the stepper.
 """
 
 from __future__ import annotations
@@ -26,10 +26,7 @@ from gala.spec import RunSpec
 from gala.spec.checks.unused import Findings
 from gala.spec.mode import Traits
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
-from gala_worker.algorithms.gala import Gala
-from gala_worker.algorithms.replay.goal_checks import suggest_hindsight
-from gala_worker.algorithms.replay.hindsight import Hindsight
-from gala_worker.algorithms.replay.recorded import load_recorded
+from gala_worker.algorithms.replay.goals.checks import suggest_hindsight
 from gala_worker.algorithms.updates import auxiliary
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Simulators, is_atari, make_simulators
@@ -48,8 +45,7 @@ from gala_worker.model.networks.network import Mlp, SmallCnn
 from gala_worker.model.numpy import numpy_mlp
 from gala_worker.model.policy import SoftActorCritic
 from gala_worker.model.scaling import has_wide_range
-from gala_worker.rollout import Collector
-from gala_worker.rollout.rewards import configure_rewards
+from gala_worker.rollout import Consumer, Hooks, Stepper
 from gala_worker.system.hardware.device import choose_compute_type, choose_threads
 from gala_worker.system.notices import notify
 from gala_worker.system.user_code import debugging
@@ -58,7 +54,6 @@ from gala_worker.system.user_code.source_hashes import SourceHashes
 from gala_worker.training.algorithm_factory import make_algorithm
 from gala_worker.training.checks.base import Check
 from gala_worker.training.checks.batch_check import BatchCheck
-from gala_worker.training.checks.dropped_steps import DroppedSteps
 from gala_worker.training.checks.endless_episodes import EndlessEpisodes
 from gala_worker.training.checks.memory_check import MemoryCheck
 from gala_worker.training.policy.fresh_policy import Blueprint, FreshPolicy
@@ -87,7 +82,7 @@ def _make_training_simulators(spec: RunSpec, me: LearnerPlan, threads: int, watc
     seed, first_index, raw = training_seed(me, num), training_index(num, me.rank), spec.policy.needs_raw_rows
     options: dict[str, Any] = {"seed": seed, "first_index": first_index, "raw": raw}
     traits = ALGORITHMS[spec.algorithm]
-    options["resets_at_once"] = traits.replays or traits.update == "PPO"
+    options["resets_at_once"] = traits.revisits_steps
     options["keeps_last"] = traits.replays or _shows_transitions(spec)
     if watch and not is_atari(environment.id) and (starts := watch.count_earlier_starts()):
         seed_global_rngs(seed)  # the user's module may draw numbers when it is imported
@@ -135,7 +130,7 @@ class Agent:
         """
         self._me, self._device = me, device
         environment = plan.spec.environment
-        memory = self._memory = MemoryCheck(plan, me.rank, device)
+        memory = MemoryCheck(plan, me.rank, device)
         sources = SourceHashes(plan.spec) if ALGORITHMS[plan.spec.algorithm].replays else None
         allocated = self._measure_gpu_memory()
         self._simulators = _make_training_simulators(
@@ -171,7 +166,7 @@ class Agent:
                 fresh.close()
             if policy.encoders is not None:
                 memory.add_rollout(policy.encoders.space, self._simulators.num_simulators)
-            if isinstance(policy, SoftActorCritic):
+            if ALGORITHMS[plan.spec.algorithm].replays:
                 memory.add_buffer(spaces[1], run_dir)
             memory.add_network(policy)
             self._has_numpy_form = numpy_mlp.is_supported(policy, torch.float32)  # on the CPU, where it still is
@@ -210,6 +205,7 @@ class Agent:
             compute_type=compute_type,
             num_rows=self._simulators.num_simulators,
             spec=self._spec,
+            reserve_steps=partial(memory.add_recorded, spaces[1]),
             sources=sources,
         )
 
@@ -270,55 +266,29 @@ class Agent:
                 yield torch.from_numpy(measured if encoders is None else encoders.encode(measured, self._device))
         simulators.pop_episodes()
 
-    def begin(
-        self, algorithm: Algorithm, counters: Counters, *, seed_offset: int, between_steps: Callable[[], None]
-    ) -> Collector | None:
-        """Start new episodes and return the rollout collector, or None if this rank does not act.
+    def begin(self, algorithm: Algorithm, *, seed_offset: int, hooks: Hooks) -> Stepper | None:
+        """Start new episodes and return their stepper, or None if this rank does not act.
 
         Args:
             seed_offset: differs after a restart, and selects other episodes within this rank's range of seeds.
-            between_steps: called before every simulator step.
         """
         if not algorithm.acts:
             self.close()  # the simulators were needed only for their spaces
             return None
         if algorithm.mode.stepping == "independent" and self._device.type == "cuda":
             torch.backends.cudnn.benchmark = False  # the sizes of its minibatches vary, and each would be tuned
-        clips, normalisation = configure_rewards(self._spec, counters.return_statistics)
-        if isinstance(algorithm, Gala) and algorithm.replay and self._spec.experience:
-            algorithm.replay.recorded = load_recorded(
-                self._acting,
-                self._simulators,
-                clips=clips,
-                has_trained=counters.global_steps > 0,
-                reserve=partial(self._memory.add_recorded, self._simulators.action_space),
-                on_work=algorithm.setup.on_work,
-            )
-        replays = algorithm.mode.update == "replay"  # a stored step must not depend on the present critic or scale
-        hyper = self._spec.hyperparameters
-        collector = Collector(
+        stepper = Stepper(
             self._simulators,
             self._acting.policy,
-            rollout_length=self._spec.hyperparameters.rollout_length,
-            clip_rewards=clips,
-            reward_range=None if replays or hyper.reward_range is None else hyper.reward_bounds,
-            normalise_rewards=None if replays else normalisation,
-            bootstraps=not replays,
-            compute_type=self._acting.compute_type,
-            device=self._device,
             seed=training_seed(self._me, self._spec.environment.simulators, seed_offset),
-            discount=self._spec.hyperparameters.discount,
+            compute_type=self._acting.compute_type,
+            rollout_length=self._spec.hyperparameters.rollout_length,
             record=algorithm.records,
             observe=algorithm.observes,
-            max_reward=algorithm.max_reward,
             copies_last=self.traits.is_native_atari and _shows_transitions(self._spec),
-            between_steps=between_steps,
+            hooks=hooks,
         )
-        if ALGORITHMS[self._spec.algorithm].update in ("PPO", "A2C"):
-            collector.trace = hyper.discount * (1.0 if hyper.gae_lambda is None else hyper.gae_lambda)
-        if isinstance(algorithm, Gala) and algorithm.replay and hyper.hindsight:
-            algorithm.replay.hindsight = Hindsight(self._acting, self._simulators, algorithm.replay.buffer, clips=clips)
-        elif self._checks_model:
+        if self._checks_model:
             suggest_hindsight(self._spec, self._simulators)
         is_small = self._has_numpy_form and len(self.flat.trainable) * self._simulators.num_simulators <= MAX_SMALL_STEP
         if is_small and self._device.type == "cuda" and not (self.simulates_on_gpu or self._spec.policy.encoders):
@@ -327,17 +297,15 @@ class Agent:
                 "parameters) probably trains faster on the CPU, where it runs in NumPy; set it to 0",
                 source=__name__,
             )
-        return collector
+        return stepper
 
-    def make_checks(self, algorithm: Algorithm, collector: Collector, counters: Counters) -> Iterator[Check]:
+    def make_checks(self, algorithm: Algorithm, consumer: Consumer, counters: Counters) -> Iterator[Check]:
         """Yield the checks of the network and the simulators. Only the first rank that acts checks the stored model."""
-        yield NetworkChecks(self._acting.policy, self.flat, collector, self._fresh if self._checks_model else None)
+        yield NetworkChecks(self._acting.policy, self.flat, consumer, self._fresh if self._checks_model else None)
         if algorithm.mode.batch is not None:
             yield BatchCheck()
-        if collector.max_episode_steps is None:
+        if self._simulators.max_episode_steps is None:
             yield EndlessEpisodes(self._spec.environment, counters)
-        if isinstance(algorithm, Gala) and algorithm.replay:
-            yield DroppedSteps(algorithm.replay, self._me.rank)
 
     def describe_unused_loss(self) -> str:
         """Return a notice if the network has an auxiliary loss that the run does not use; else ""."""

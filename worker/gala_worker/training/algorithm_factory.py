@@ -1,9 +1,8 @@
-"""Selects the `Algorithm` subclass for a rank from the plan's algorithm and the rank's role."""
+"""Selects the `Algorithm` subclass for a rank from the algorithm's traits and the rank's role."""
 
 from __future__ import annotations
 
-from gala import names
-from gala.algorithms import A2C, A3C, ALGORITHMS, IMPALA, PPO
+from gala.algorithms import ALGORITHMS
 from gala.errors import UsageError
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
 
@@ -14,29 +13,36 @@ def make_algorithm(setup: Setup, acting: PolicySetup) -> Algorithm:
     Raises:
         UsageError: this version does not implement the algorithm.
     """
-    name = setup.plan.spec.algorithm
-    if ALGORITHMS[name].gossips:
-        from gala_worker.algorithms.gala import Gala
+    traits = ALGORITHMS[setup.plan.spec.algorithm]
+    is_server = setup.me.role == traits.server_role
+    match traits.update, "gossip" if traits.gossips else "server" if traits.server_role else "all-reduce":
+        case "A2C", "gossip":
+            from gala_worker.algorithms.gala_a2c import GalaA2C
 
-        return Gala(setup, acting)
-    if name == A2C:
-        from gala_worker.baselines.allreduce.a2c import SynchronousA2C
+            return GalaA2C(setup, acting)
+        case "PPO", "gossip":
+            from gala_worker.algorithms.gala_ppo import GalaPPO
 
-        return SynchronousA2C(setup, acting)
-    if name == PPO:
-        from gala_worker.baselines.allreduce.ppo import SynchronousPPO
+            return GalaPPO(setup, acting)
+        case "SAC", "gossip":
+            from gala_worker.algorithms.replay.learner import ReplayLearner
+            from gala_worker.algorithms.replay.sac.rule import SacRule
 
-        return SynchronousPPO(setup, acting)
-    if name == A3C:
-        from gala_worker.baselines.parameter_server import a3c
+            return ReplayLearner(setup, acting, SacRule(setup, acting))
+        case "A2C", "all-reduce":
+            from gala_worker.baselines.allreduce.a2c import SynchronousA2C
 
-        return a3c.A3CServer(setup, acting) if setup.me.role == names.ROLE_SERVER else a3c.ActorLearner(setup, acting)
-    if name == IMPALA:
-        from gala_worker.baselines.parameter_server import impala
+            return SynchronousA2C(setup, acting)
+        case "PPO", "all-reduce":
+            from gala_worker.baselines.allreduce.ppo import SynchronousPPO
 
-        return (
-            impala.ImpalaLearner(setup, acting)
-            if setup.me.role == names.ROLE_LEARNER
-            else impala.ImpalaActor(setup, acting)
-        )
-    raise UsageError(f"spec.algorithm: {name} is not implemented in this version")
+            return SynchronousPPO(setup, acting)
+        case "A2C", "server":
+            from gala_worker.baselines.parameter_server import a3c
+
+            return (a3c.A3CServer if is_server else a3c.ActorLearner)(setup, acting)
+        case "V-trace", "server":
+            from gala_worker.baselines.parameter_server import impala
+
+            return (impala.ImpalaLearner if is_server else impala.ImpalaActor)(setup, acting)
+    raise UsageError(f"spec.algorithm: {setup.plan.spec.algorithm} is not implemented in this version")

@@ -15,7 +15,6 @@ from torch import Tensor
 from gala.algorithms import ALGORITHMS
 from gala.errors import CheckpointError, GalaError, RunError, SimulatorError, describe_exception
 from gala.spec import RunSpec
-from gala_worker.algorithms.gala import Gala
 from gala_worker.callbacks import Context, LearnerParts
 from gala_worker.checkpointing import trainer_state
 from gala_worker.checkpointing.checkpoint import CALLBACK_PREFIX
@@ -51,9 +50,8 @@ class Callbacks:
     def start(self, parts: LearnerParts) -> None:
         """Call `on_start`, and check that the state can be saved. Raises as `_Callback.call`."""
         self._contexts = [Context(callback.id, parts) for callback in self._callbacks]
-        if isinstance(parts.algorithm, Gala) and (replay := parts.algorithm.replay):
-            for callback in filter(lambda each: each.has(REWARDS_METHOD), self._callbacks):
-                replay.sources.roles.setdefault(callback.id, set()).add("rewards")
+        for callback in filter(lambda each: each.has(REWARDS_METHOD), self._callbacks):
+            parts.algorithm.note_callback(callback.id, "rewards")
         self._run("on_start", ())
         self.checkpoint_tensors()
 
@@ -200,14 +198,12 @@ class _Callback:
     def _check_methods(self, spec: RunSpec) -> None:
         hooks = [hook for hook in HOOKS if hook != "on_rollout" or spec.trainer is None]
         known = f"this run calls {', '.join(hooks)}, each with the argument `learner`"
-        traits = ALGORITHMS[spec.algorithm]
-        records = traits.replays or traits.update == "PPO"
         if self.has(REWARDS_METHOD) and not _takes_arguments(getattr(self._instance, REWARDS_METHOD), 3):
             raise SimulatorError(
                 f"{self.label}: {REWARDS_METHOD} cannot take the arguments learner, transitions and rewards; add them, "
                 "or rename the method"
             )
-        if self.has(REWARDS_METHOD) and not records:
+        if self.has(REWARDS_METHOD) and not ALGORITHMS[spec.algorithm].revisits_steps:
             raise SimulatorError(
                 f"{self.label}: {spec.algorithm} does not call {REWARDS_METHOD}; use GALA-PPO, PPO or GALA-SAC, or "
                 "remove the method"

@@ -11,7 +11,7 @@ from gala.plan import SEEDS_PER_LEARNER, LearnerPlan, RunPlan
 from gala.spec.mode import Traits
 from gala_worker.algorithms.base import Algorithm, Setup
 from gala_worker.algorithms.custom import CustomLearner
-from gala_worker.checkpointing.state import Counters
+from gala_worker.rollout import Hooks
 from gala_worker.trainer import Task, make_trainer, seed_rngs
 
 LARGE_MODEL_PARAMETERS: Final = 1_000_000
@@ -42,9 +42,7 @@ class CustomAgent:
     def calibrate(self, between_steps: Callable[[], None]) -> None:
         """Do nothing: calibration is up to the trainer."""
 
-    def begin(
-        self, algorithm: Algorithm, counters: Counters, *, seed_offset: int, between_steps: Callable[[], None]
-    ) -> None:
+    def begin(self, algorithm: Algorithm, *, seed_offset: int, hooks: Hooks) -> None:
         """Seed the global RNGs differently for each rank and, through `seed_offset`, for each restart."""
         seed_rngs(self._me.seed + seed_offset % SEEDS_PER_LEARNER)
 

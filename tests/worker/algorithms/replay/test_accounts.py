@@ -15,9 +15,9 @@ from gala import names
 from gala.errors import UsageError
 from gala.formats import replay_files
 from gala.formats.notices import Kind
-from gala_worker.algorithms.replay import learner as replay_learner
-from gala_worker.algorithms.replay import parts, tally
-from gala_worker.algorithms.replay.store import list_parts
+from gala_worker.algorithms.replay import experience
+from gala_worker.algorithms.replay.storage import parts, tally
+from gala_worker.algorithms.replay.storage.store import list_parts
 from gala_worker.system.notices import Channel
 from replay_parts import count_steps
 from replay_runs import Tape, list_learners, make_run
@@ -45,7 +45,12 @@ def play(folder, steps, *arguments, **options):
 
 def list_used(learners):
     """Return the serial numbers of the steps in these learners' buffers."""
-    return {int(number) for each in learners if len(each.buffer) for number in each.buffer.steps.observations[:, 0]}
+    return {
+        int(number)
+        for each in learners
+        if len(each.experience.buffer)
+        for number in each.experience.buffer.steps.observations[:, 0]
+    }
 
 
 def count_lost(run):
@@ -76,14 +81,14 @@ def test_every_step_is_in_use_or_counted_as_lost(tmp_path, seed):
                     run.save()
                     stored = set(Tape.log) - gone
             for each in list_learners(run):
-                each._store.report_losses()
+                each.experience.store.report_losses()
             assert (list_used(list_learners(run)), count_lost(run)) == (set(Tape.log) - gone, len(gone)), kinds
             write_records(run)
             if event == "kill-one":
                 del run.learners[(rank := rng.randrange(learners))], run._generators[rank]
             if event == "kill-while-saving":  # between the parts and the checkpoints
                 for each in list_learners(run):
-                    each.save()
+                    each.before_checkpoint()
             elif event != "kill":
                 run.save()
             gone = set(Tape.log) - stored - (set() if event == "kill" else list_used(list_learners(run)))
@@ -104,12 +109,13 @@ def test_a_resumed_run_of_another_size_learns_at_once_from_all_steps(tmp_path, b
         shutil.copytree(tmp_path / "learner-0/checkpoints", tmp_path / f"learner-{rank}/checkpoints")
     with Channel() as channel, open_run(tmp_path, after, {"gradientStepsPerStep": 0.5}) as run:
         assert list_used(list_learners(run)) == set(Tape.log)
-        assert after > before or sum(len(each.buffer) for each in list_learners(run)) == len(Tape.log)
+        assert after > before or sum(len(each.experience.buffer) for each in list_learners(run)) == len(Tape.log)
         run.train(run.steps + 8 * after)
-        assert all(each.gradient_steps for each in list_learners(run))
-        steps = np.concatenate([each.buffer.steps.observations[:, 0] for each in list_learners(run)])
+        assert all(each.pace.made for each in list_learners(run))
+        steps = np.concatenate([each.experience.buffer.steps.observations[:, 0] for each in list_learners(run)])
         places = [
-            zip(each.buffer.steps.episodes, each.buffer.steps.positions, strict=True) for each in list_learners(run)
+            zip(each.experience.buffer.steps.episodes, each.experience.buffer.steps.positions, strict=True)
+            for each in list_learners(run)
         ]
         assert len({place for each in places for place in each}) == len(set(steps))
     assert not [each for each in channel.pending if each.kind == Kind.EXPERIENCE_LOST]
@@ -124,13 +130,13 @@ def test_a_learner_that_leaves_a_live_run_hands_its_steps_over_or_a_notice_count
         run.train(200)
         (_, staying, counters), (_, leaving, of_leaver) = run.learners
         run._coroutines[1].throw()
-        staying.replay.set_learners(learners, run.network.now, given_up)
-        run.network.advance(replay_learner.HANDOVER_SECONDS / 2)
+        staying.experience.set_learners(learners, run.network.now, given_up)
+        run.network.advance(experience.HANDOVER_SECONDS / 2)
         if hands_over:
             leaving.before_checkpoint()
         assert not counters.lost
-        run.network.advance(replay_learner.HANDOVER_SECONDS)
-        missing = set(Tape.log) - list_used([staying.replay])
+        run.network.advance(experience.HANDOVER_SECONDS)
+        missing = set(Tape.log) - list_used([staying])
     assert len(missing) == (0 if hands_over else of_leaver.steps)
     assert (
         counters.lost == (0 if hands_over else counters.progress[1]) >= len(missing) - 32
@@ -256,13 +262,13 @@ def test_a_changed_record_fails_the_checksum(tmp_path):
 
 GROWTH = """
 import numpy as np
-from gala_worker.algorithms.replay.buffer import ReplayBuffer, Steps
+from gala_worker.algorithms.replay.steps.buffer import ReplayBuffer, Steps
 def measure():
     return int(open("/proc/self/status").read().partition("VmHWM:")[2].split()[0]) * 1024
 buffer, before = ReplayBuffer(10**6, 1250, 1), measure()
 for number in range(130):
     rows, flat = np.full((10, 10_000), number, np.float32), np.zeros(10, np.int32)
-    buffer.add(Steps(rows, flat, flat, flat, rows, flat, flat, flat, flat))
+    buffer.add(Steps(rows, flat, flat, flat, rows, flat, flat, flat, flat, flat))
 assert all((buffer.steps.observations[:, column] == np.arange(1300) // 10).all() for column in (0, -1))
 print((measure() - before) / (1300 * 80_000))
 """

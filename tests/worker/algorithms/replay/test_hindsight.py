@@ -9,8 +9,8 @@ import pytest
 
 from gala.errors import SimulatorError, UsageError
 from gala.formats.notices import Kind
-from gala_worker.algorithms.replay.buffer import ReplayBuffer, Steps
-from gala_worker.algorithms.replay.hindsight import SHARE, Futures
+from gala_worker.algorithms.replay.goals.hindsight import SHARE, Futures
+from gala_worker.algorithms.replay.steps.buffer import ReplayBuffer, Steps
 from gala_worker.system.notices import Channel
 from goal_tasks import REAL_GOAL, Count, CrashesInTheFunction, WrongThirdRow
 from replay_runs import list_learners, make_run, replace_gradients
@@ -33,11 +33,11 @@ def make_goal_run(task="Count", steps=300, *, wrappers=(), hyper=(), spec=(), en
 
 def draw(learner, count=4000, source=None):
     """Return drawn steps with their new goals, and their achieved goals and goals."""
-    rng, hindsight = np.random.default_rng(0), learner.hindsight
+    rng, hindsight = np.random.default_rng(0), learner.experience.hindsight
     if source is None:
-        steps = hindsight.relabel(learner.buffer.sample(count, rng), rng)
+        steps = hindsight.relabel(learner.experience.buffer.sample(count, rng), rng)
     else:
-        steps = hindsight.relabel_recorded(source.select(rng.integers(source.size, size=count)), source, rng)
+        steps = hindsight.relabel_recorded(source.select(rng.integers(source.size, size=count)), rng)
     read = hindsight._task.read
     achieved, goals = (read(steps.next_observations, key)[:, 0] for key in ("achieved_goal", "desired_goal"))
     np.testing.assert_array_equal(read(steps.observations, "desired_goal")[:, 0], goals)
@@ -46,13 +46,15 @@ def draw(learner, count=4000, source=None):
 
 def assert_goals_of_the_future(learner, *, factor=1.0, ends_at_goal=False, source=None):
     steps, achieved, goals = draw(learner, source=source)
-    is_new, stored = goals != REAL_GOAL, learner.buffer.steps if source is None else source
+    is_new, stored = goals != REAL_GOAL, learner.experience.buffer.steps if source is None else source
     assert SHARE - 0.06 < is_new.mean() < SHARE + 0.03
     ahead = (goals - achieved)[is_new]
     assert (goals // 100 == achieved // 100)[is_new].all()
     assert (ahead >= 0).all()
     assert set(ahead) >= set(range(6))
-    assert np.isin(goals[is_new], learner.hindsight._task.read(stored.next_observations, "achieved_goal")).all()
+    assert np.isin(
+        goals[is_new], learner.experience.hindsight._task.read(stored.next_observations, "achieved_goal")
+    ).all()
     expected = np.where(goals == achieved, 1.0, -1e-3 * np.abs(goals - achieved))
     np.testing.assert_allclose(steps.rewards, factor * expected, rtol=1e-5)
     ends = dict(zip(zip(stored.episodes, stored.positions, strict=True), stored.terminated, strict=True))
@@ -90,10 +92,12 @@ def test_new_goals_are_from_the_episodes_future_and_have_the_tasks_rewards(task,
         replace_gradients(run)
         run.train()
         for learner in list_learners(run):
-            assert learner.gradient_steps > 0
+            assert learner.pace.made > 0
             assert_goals_of_the_future(learner)
             assert_goals_of_the_future(learner)  # now with what the first call has found out about batches
-            stored = learner.hindsight._task.read(learner.buffer.steps.observations, "desired_goal")
+            stored = learner.experience.hindsight._task.read(
+                learner.experience.buffer.steps.observations, "desired_goal"
+            )
             assert (stored == REAL_GOAL).all()
     if "crash_rate" in str(options) or task == "CrashesInTheFunction":
         assert "crashed" in Count.events
@@ -126,7 +130,7 @@ def test_stored_and_recorded_steps_get_goals_although_their_run_had_no_hindsight
     for options in ({"folder": tmp_path}, {"spec": {"experience": [{"run": str(tmp_path)}]}}):
         with make_goal_run(steps=600, **options) as run:
             (learner,) = list_learners(run)
-            steps, achieved, goals = draw(learner, source=learner.recorded)
+            steps, achieved, goals = draw(learner, source=learner.experience.recorded)
             is_new = goals != REAL_GOAL
             assert is_new.mean() > 0.6
             assert ((goals // 100 == achieved // 100) & (goals >= achieved))[is_new].all()
@@ -151,7 +155,7 @@ def test_a_minari_data_set_gets_goals(tmp_path, monkeypatch):
     sys.modules.pop("jax", None)  # as `forget_jax` does: this file's simulator processes would start it in this one
     with make_goal_run(spec={"experience": [{"minari": "count/zero-v0"}]}) as run:
         (learner,) = list_learners(run)
-        assert_goals_of_the_future(learner, source=learner.recorded)
+        assert_goals_of_the_future(learner, source=learner.experience.recorded)
 
 
 @pytest.mark.slow
@@ -167,9 +171,9 @@ def test_the_steps_from_before_a_callbacks_change_need_not_agree():
         run.train(100)
         (learner,) = list_learners(run)
         run.learners[0].agent.simulators.set_attr("slope", 1.0)
-        learner.note_change("curriculum:Steeper")
+        learner.note_callback("curriculum:Steeper", "simulators")
         run.train()
-        assert learner.hindsight._check.compared >= 256
+        assert learner.experience.hindsight._check.compared >= 256
 
 
 @pytest.mark.slow
@@ -179,9 +183,9 @@ def test_new_goals_end_the_episode_if_real_ones_do_without_compute_terminated(en
         replace_gradients(run)
         run.train()
         (learner,) = list_learners(run)
-        assert learner.buffer.steps.rewards.any()
+        assert learner.experience.buffer.steps.rewards.any()
         rng = np.random.default_rng(0)
-        steps = learner.hindsight.relabel(learner.buffer.sample(1000, rng), rng)
+        steps = learner.experience.hindsight.relabel(learner.experience.buffer.sample(1000, rng), rng)
     assert steps.rewards.mean() > 0.2
     np.testing.assert_array_equal(steps.terminated, ends & (steps.rewards == 1))
 
@@ -192,7 +196,7 @@ def test_a_function_that_is_wrong_for_few_rows_of_some_batches_gets_single_goals
         run.train()
         (learner,) = list_learners(run)
         achieved = np.arange(600.0)[:, None]
-        evaluate = learner.hindsight._task.evaluate
+        evaluate = learner.experience.hindsight._task.evaluate
         desired = achieved + np.arange(600)[:, None] % 2
         WrongThirdRow.batches = 0
         for _ in range(2):
@@ -281,11 +285,9 @@ def test_a_goal_that_begins_to_move_later_is_refused():
 
 @pytest.mark.slow
 def test_a_callback_that_changes_rewards_is_refused():
-    with make_goal_run() as run:
-        _, algorithm, counters = run.learners[0]
-        algorithm._collector.training_rewards = lambda transitions, rewards: rewards
-        with pytest.raises(UsageError, match=r"hindsight: a callback's training_rewards .*compute_reward"):
-            algorithm.replay.begin(algorithm._collector, counters)
+    run = make_goal_run(training_rewards=lambda transitions, rewards: rewards)
+    with pytest.raises(UsageError, match=r"hindsight: a callback's training_rewards .*compute_reward"), run:
+        pass
 
 
 @pytest.mark.slow
@@ -316,7 +318,7 @@ def test_an_index_gives_each_later_step_of_the_episode_alike_and_never_a_replace
     rng = np.random.default_rng(seed)
 
     def make(episodes, positions):
-        return Steps(*[np.zeros(len(episodes))] * 7, np.int64(episodes), np.int32(positions))
+        return Steps(*[np.zeros(len(episodes))] * 7, np.int64(episodes), np.int32(positions), np.zeros(len(episodes)))
 
     ids = rng.integers(2**62, size=8)
     shuffled = make(ids[:6].repeat(10), np.tile(np.arange(10), 6)).select(rng.permutation(60)[:50])  # with gaps

@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from gala import names
-from gala_worker.algorithms.replay.learner import ReplayLearner
-from gala_worker.algorithms.replay.store import ReplayStore
+from gala_worker.algorithms.replay.experience import Experience
+from gala_worker.algorithms.replay.storage.store import ReplayStore
 from replay_runs import Aim, act_greedily, list_learners, make_run
 
 pytestmark = [pytest.mark.slow, pytest.mark.learning]
@@ -58,14 +58,14 @@ def resume_without(trained, folder, lost, borrows=False):
         shutil.rmtree(folder / each)
     with make_ring(folder) as run:
         learner = list_learners(run)[1]
-        assert borrows or not len(learner.buffer)
+        assert borrows or not len(learner.experience.buffer)
         # Until a joining learner has taken the ring's parameters, the mean of the two is no model.
         assert run.network.run_until(lambda: run.learners[1].counters.global_steps >= TRAINED_STEPS, 10)
-        assert run.network.run_until(lambda: learner.gradient_steps, 6 if borrows else 100)
+        assert run.network.run_until(lambda: learner.pace.made, 6 if borrows else 100)
         for each in list_learners(run):
-            each._ratio = 8  # as in a larger ring, and only now, which saves CPU time
+            each.pace._ratio = 8  # as in a larger ring, and only now, which saves CPU time
         errors = []
-        while learner.gradient_steps < 500:
+        while learner.pace.made < 500:
             run.network.advance(0.15)
             errors.append(measure_error(run))
         return np.mean(errors)
@@ -84,5 +84,6 @@ def test_the_ring_keeps_its_policy(trained, tmp_path, case):
 
 def test_without_the_pause_and_the_kept_reward_scale_it_would_not(trained, tmp_path, monkeypatch):
     """A neighbour with its buffer would repair most of the harm, so all have lost theirs."""
-    monkeypatch.setattr(ReplayLearner, "_await_steps", lambda learner: None)
+    monkeypatch.setattr(Experience, "await_steps", lambda experience: None)
+    monkeypatch.setattr(Experience, "count_lacking", lambda experience: 0)
     assert resume_without(trained, tmp_path, LOST["all-buffers"]) > MAX_ERROR

@@ -4,10 +4,10 @@ import numpy as np
 import pytest
 
 from gala.errors import SpecError
-from gala_worker.algorithms.replay.buffer import Steps
-from gala_worker.algorithms.replay.outliers import describe_outliers, find_divergence
+from gala_worker.algorithms.replay.rewards.outliers import describe_outliers, find_divergence
+from gala_worker.algorithms.replay.steps.buffer import Steps
 from gala_worker.rollout.rewards import ReturnStatistics, configure_rewards
-from replay_runs import list_learners, make_run
+from replay_runs import list_learners, make_run, take_minibatch
 
 SIZE = 3000
 RANGE = {"rewardRange": {"min": -2, "max": 12}}
@@ -94,13 +94,12 @@ def test_a_divergence_alone_leaves_the_critics_linear(changes, has_excess):
     with make_run("Aim", 64, hyper={"gradientStepsPerStep": 0.01}) as run:
         run.train()
         (learner,) = list_learners(run)
-        others = learner.buffer.sample(SIZE, np.random.default_rng(1))
-        learner.sampler.recorded = others._replace(
+        others = learner.experience.buffer.sample(SIZE, np.random.default_rng(1))
+        learner.experience.recorded = others._replace(
             rewards=np.float32(rewards), episodes=steps.episodes, positions=steps.positions, terminated=steps.terminated
         )
-        learner.sampler.allow_for(0)  # measures the rewards again
-        learner.sampler.discard()
-        assert (learner.sampler.draw().excess > 1) == has_excess
+        learner.rule.note_refill(0)  # measures the rewards again
+        assert (take_minibatch(learner).excess > 1) == has_excess
 
 
 def test_the_range_applies_to_drawn_steps_of_both_sources_and_the_buffer_keeps_the_whole_rewards():
@@ -108,9 +107,9 @@ def test_the_range_applies_to_drawn_steps_of_both_sources_and_the_buffer_keeps_t
     with make_run("Tape", 64, hyper=hyper) as run:
         run.train()
         (learner,) = list_learners(run)
-        steps = learner.buffer.steps
-        learner.sampler.recorded = steps._replace(rewards=np.full_like(steps.rewards, -1e9))
-        assert set(learner.sampler.draw().rewards.tolist()) == {-2, 10, 11, 12}
+        steps = learner.experience.buffer.steps
+        learner.experience.recorded = steps._replace(rewards=np.full_like(steps.rewards, -1e9))
+        assert set(take_minibatch(learner).rewards.tolist()) == {-2, 10, 11, 12}
         assert steps.rewards.max() == 16
 
 
@@ -118,8 +117,7 @@ def test_the_range_applies_to_drawn_steps_of_both_sources_and_the_buffer_keeps_t
 def test_the_range_applies_to_the_rollouts_of_other_algorithms(algorithm):
     spec = {"algorithm": algorithm, "hyperparameters": RANGE | {"normalizeRewards": False, "rolloutLength": 16}}
     with make_run("Aim", 1000, kwargs={"bad_rewards": {"2": -1e9, "3": 1e9}}, spec=spec) as run:
-        agent, algorithm, counters = run.learners[0]
-        rewards = agent.begin(algorithm, counters, seed_offset=0, between_steps=lambda: None).collect().rewards
+        rewards = run.learners[0].algorithm.consumer.collect().rewards
     assert (rewards.min(), rewards.max()) == (-2, 12)
 
 
@@ -141,7 +139,7 @@ def test_the_range_bounds_a_reward_beyond_float32(independent):
     with make_run("Aim", 40, simulators=1, independent=independent, hyper=RANGE, kwargs=kwargs) as run:
         run.train()
         (learner,) = list_learners(run)
-        rewards = learner.sampler._limit(learner.buffer.steps.rewards)
+        rewards = learner.rule.scale.limit(learner.experience.buffer.steps.rewards)
     assert (len(rewards), rewards[2]) == (run.steps - 1, -2)
 
 
@@ -151,7 +149,7 @@ def test_a_penalty_beyond_float32_teaches_the_same_as_the_bound_of_the_range():
         kwargs = {"bad_rewards": {str(step): penalty for step in range(3, 40, 5)}}
         with make_run("Aim", 160, hyper=hyper, kwargs=kwargs) as run:
             run.train()
-            assert list_learners(run)[0].gradient_steps > 50
+            assert list_learners(run)[0].pace.made > 50
             return run.average().tolist()
 
     assert train(-1e40, {"rewardRange": {"min": -10, "max": 1}}) == train(-10, {})

@@ -1,6 +1,7 @@
 """Timing does not change the number of gradient steps, nor whose steps they learn from."""
 
 import itertools
+import re
 import shutil
 
 import numpy as np
@@ -10,16 +11,16 @@ from gymnasium import spaces
 from doubles.simulators import VirtualSimulators
 from gala import names
 from gala.formats.notices import Kind
-from gala_worker.algorithms.replay.learner import EXCHANGE_STEPS, FIRST_STEPS, MAX_OWED_ROUNDS
+from gala.spec.learning import FIRST_STEPS
+from gala_worker.algorithms.replay.pace import EXCHANGE_STEPS, MAX_OWED_ROUNDS
 from gala_worker.system.notices import Channel
-from gala_worker.training.checks.dropped_steps import FIELD, DroppedSteps
 from replay_runs import Tape, list_learners, make_run, replace_gradients
 
 pytestmark = pytest.mark.slow
 
 
 def count_gradient_steps(run):
-    return np.array([each.gradient_steps for each in list_learners(run)])
+    return np.array([each.pace.made for each in list_learners(run)])
 
 
 def take_time(run, seconds):
@@ -47,7 +48,7 @@ def test_every_learner_makes_the_gradient_steps_of_the_whole_run(learners, simul
         assert steps <= run.steps < 1.15 * steps  # news of the last steps takes time
         assert (count_gradient_steps(run) >= int(ratio * (steps - FIRST_STEPS))).all()
         assert (count_gradient_steps(run) <= ratio * (run.steps - FIRST_STEPS)).all()
-        assert not any(each.dropped_steps for each in list_learners(run))
+        assert not any(each.pace.dropped for each in list_learners(run))
 
 
 @pytest.mark.parametrize(("total", "first"), [(100_000, 768), (4096, 512), (1000, 256)])
@@ -116,7 +117,7 @@ def test_a_learner_that_falls_behind_holds_its_simulators_back():
 @pytest.mark.parametrize(("independent", "is_control"), [(False, False), (True, False), (False, True)])
 def test_the_learner_with_the_fastest_cpu_does_not_make_all_the_steps(monkeypatch, independent, is_control):
     if is_control:
-        monkeypatch.setattr("gala_worker.algorithms.replay.learner.MAX_TURN_ROUNDS", 1000)
+        monkeypatch.setattr("gala_worker.algorithms.replay.pace.MAX_TURN_ROUNDS", 1000)
     options = {"learners": 3, "simulators": 4, "independent": independent, "kwargs": {"seconds": [0.01]}}
     with make_run("Tape", 10_000, **options) as run:
         take_time(run, [1.0, 1.1, 1.2])
@@ -132,27 +133,29 @@ def test_a_far_slower_cpu_drops_gradient_steps_and_says_so():
         take_time(run, [0.03, 2.0])
         run.train()
         fast, slow = list_learners(run)
-        assert fast.dropped_steps == 0 < slow.dropped_steps
-        for rank, learner in enumerate((fast, slow)):
-            DroppedSteps(learner, rank).on_end(None, bool)
+        assert fast.pace.dropped == 0 < slow.pace.dropped
     (message,) = (each.message for each in channel.pending if each.kind == Kind.GRADIENT_STEPS_DROPPED)
-    assert all(part in message for part in ("learner 1 ", f"only {slow.gradient_steps} of", FIELD))
+    made, owed = map(
+        int, re.search(r"learner 1 has made only (\d+) of its (\d+) .*gradientStepsPerStep", message).groups()
+    )
+    assert 0 < made <= slow.pace.made
+    assert 0 < owed - made <= slow.pace.dropped
 
 
 def test_a_stop_ends_a_long_series_of_gradient_steps():
     with make_run("Tape", FIRST_STEPS + 4, hyper={"gradientStepsPerStep": 1000}) as run:
         replace_gradients(run)
         (learner,) = list_learners(run)
-        object.__setattr__(learner._setup, "stopping", lambda: learner.gradient_steps >= 10)
+        object.__setattr__(learner.setup, "stopping", lambda: learner.pace.made >= 10)
         run.train()
-        assert learner.gradient_steps == 10
+        assert learner.pace.made == 10
 
 
 def test_a_slow_simulator_keeps_its_share_of_the_minibatches():
     timing = {"seconds": [1, 1, 3, 12], "spread": 0.3}
     with make_run("Tape", FIRST_STEPS, independent=True, kwargs=timing) as run:
         run.train()
-        buffer = list_learners(run)[0].buffer
+        buffer = list_learners(run)[0].experience.buffer
     assert np.bincount(buffer.steps.simulators)[3] < 0.05 * len(buffer)
     drawn = buffer.sample(20_000, np.random.default_rng(0))
     np.testing.assert_allclose(np.bincount(drawn.simulators) / drawn.size, 0.25, atol=0.02)
@@ -191,7 +194,7 @@ def resume(folder, *, loses_buffer):
         shutil.rmtree(folder / names.learner_directory(0) / names.REPLAY_DIRECTORY)
     with make_run("Tape", 10_000, folder=folder) as run:
         sizes = []
-        replace_gradients(run, lambda rank, batch: sizes.append(len(list_learners(run)[0].buffer)))
+        replace_gradients(run, lambda rank, batch: sizes.append(len(list_learners(run)[0].experience.buffer)))
         run.train(steps + 20 + loses_buffer * steps // 2)
         return sizes, steps
 
@@ -226,5 +229,5 @@ def test_a_learner_that_returns_to_a_ring_owes_little_for_its_absence_and_is_not
         run.network.advance(10)
         stayed, returned = list_learners(run)
         assert run.learners[1].counters.global_steps > 1000
-        assert 0 < returned.gradient_steps <= stayed.gradient_steps + MAX_OWED_ROUNDS * 4 + EXCHANGE_STEPS
-        assert returned.dropped_steps == 0
+        assert 0 < returned.pace.made <= stayed.pace.made + MAX_OWED_ROUNDS * 4 + EXCHANGE_STEPS
+        assert returned.pace.dropped == 0

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from gala import names
-from gala_worker.algorithms.replay import reward_sizes
+from gala_worker.algorithms.replay.rewards import sizes
 from gala_worker.checkpointing import checkpoint
 from replay_runs import list_learners, make_run
 
@@ -18,7 +18,7 @@ def mix(rewards, share, rare):
 
 def find_scale(rewards):
     size = np.sqrt(np.square(rewards).mean())
-    return size / reward_sizes.compute_excess(size, reward_sizes.measure_usual_size(rewards))
+    return size / sizes.compute_excess(size, sizes.measure_usual_size(rewards))
 
 
 @pytest.mark.parametrize(
@@ -54,7 +54,7 @@ def test_a_run_resumes_with_the_critics_that_it_began_with(is_old, tmp_path):
             run.train(steps)
             run.save()
             (learner,), (agent, _, _) = list_learners(run), run.learners[0]
-            assert (learner._sac.curve.curvature is None) == is_old
-            assert (learner._policy.critics.reward_scale > 1000) == is_old
+            assert (learner.rule.sac.curve.curvature is None) == is_old
+            assert (learner.rule.policy.critics.reward_scale > 1000) == is_old
         folder = tmp_path / names.learner_directory(0) / names.CHECKPOINTS_DIRECTORY
         assert (checkpoint.VALUE_CURVE in checkpoint.load_latest(folder, agent.flat.schema.hash).tensors) != is_old

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from controlled_plants import Oven
-from gala_worker.algorithms.replay.pull import Pull
+from gala_worker.algorithms.replay.sac.pull import Pull
 from replay_runs import VirtualRun, act_greedily
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")
@@ -61,7 +61,7 @@ def test_a_resume_does_not_set_the_correction_back(tmp_path):
         with VirtualRun(spec, folder=tmp_path) as run:
             run.train(steps)
             run.save()
-            assert run.learners[0].algorithm.replay.gradient_steps >= 8
+            assert run.learners[0].algorithm.pace.made >= 8
             corrections.append(np.abs(act_greedily(run, np.stack([DEMANDS, 1000 + 0 * DEMANDS], 1))).mean())
     assert corrections[0] > 0.15
     assert corrections[1] == pytest.approx(corrections[0], rel=0.15)

@@ -18,9 +18,9 @@ from gala.errors import SpecError, UsageError
 from gala.formats.notices import Kind
 from gala.remote.code import check_document
 from gala.spec import Policy
-from gala_worker.algorithms.replay import rows
-from gala_worker.algorithms.replay.minari_steps import MinariSteps
-from gala_worker.algorithms.replay.store import list_parts
+from gala_worker.algorithms.replay.recorded.minari_steps import MinariSteps
+from gala_worker.algorithms.replay.steps.spaces import check_spaces, describe_spaces
+from gala_worker.algorithms.replay.storage.store import list_parts
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.observations import adapt_observations
 from gala_worker.model import make_policy
@@ -109,12 +109,14 @@ def notices():
         yield lambda: [each for each in channel.pending if "spec.experience" in each.message]
 
 
-def make_run(experience=None, *, folder=None, task=SCRIPT, kwargs=None, **spec):
+def make_run(experience=None, *, folder=None, task=SCRIPT, kwargs=None, training_rewards=None, **spec):
     from virtual_run import VirtualRun
 
     environment = {"id": task, "simulators": 1, "kwargs": kwargs or {}}
     spec = {"algorithm": "GALA-SAC", "learners": 1, "totalSteps": 1000, "environment": environment} | spec
-    return VirtualRun(spec | {"experience": experience}, folder=folder and Path(folder))
+    return VirtualRun(
+        spec | {"experience": experience}, folder=folder and Path(folder), training_rewards=training_rewards
+    )
 
 
 def play(folder="first", *, saves=1, **options):
@@ -124,14 +126,14 @@ def play(folder="first", *, saves=1, **options):
             run.train(run.steps + 24)
             run.save()
         Path(folder, names.PLAN_FILE).write_text(run.plan.to_json())
-        return [each.algorithm.replay.buffer.steps for each in run.learners]
+        return [each.algorithm.experience.buffer.steps for each in run.learners]
 
 
 def start(experience, **options):
     """Return the recorded steps and the policy of a run that has started."""
     with make_run(experience, **options) as run:
-        sampler = run.learners[0].algorithm.replay.sampler
-        return sampler.recorded, sampler._policy
+        learner = run.learners[0].algorithm
+        return learner.experience.recorded, learner.rule.policy
 
 
 def record(env, actions, **options):
@@ -238,9 +240,12 @@ def test_a_data_set_may_have_the_arrays_that_a_simulator_may_return():
         minari.create_dataset_from_buffers("tests/arrays-v0", [EpisodeBuffer(**arrays, infos={})], env=Lock())
     with make_run([{"minari": "tests/arrays-v0"}], task="recorded_tasks:Lock") as run:
         run.train(260)
-        assert (learner := run.learners[0].algorithm.replay).gradient_steps
-    assert (learner.recorded.rewards.tolist(), learner.recorded.terminated.tolist()) == ([0, 1], [False, True])
-    assert learner.recorded.observations.tolist() == [[0], [1]]
+        assert (learner := run.learners[0].algorithm).pace.made
+    assert (learner.experience.recorded.rewards.tolist(), learner.experience.recorded.terminated.tolist()) == (
+        [0, 1],
+        [False, True],
+    )
+    assert learner.experience.recorded.observations.tolist() == [[0], [1]]
 
 
 def store_lock(observations=3, rewards=(0, 1), **options):
@@ -310,7 +315,7 @@ def test_raw_rows_are_told_from_converted_ones_of_the_same_size():
     policy = make_policy(packed, Lock.action_space, Policy(), seed=0, algorithm="GALA-SAC")
     assert (raw.shape, raw.dtype, list(raw.entries)) == (packed.shape, packed.dtype, list(packed.entries))
     with pytest.raises(UsageError, match="rawObservations"):
-        rows.check_spaces(*(rows.describe_spaces(policy, each) for each in (raw, packed)))
+        check_spaces(*(describe_spaces(policy, each) for each in (raw, packed)))
 
 
 @pytest.mark.parametrize("is_lossy", [True, False])
@@ -395,11 +400,9 @@ def test_recorded_steps_count_in_the_memory_check(monkeypatch):
 
 def test_a_callbacks_rewards_are_said_not_to_apply(notices):
     play()
-    with make_run([{"run": "first"}]) as run:
-        (learner,) = run.learners
+    with make_run([{"run": "first"}]):
         assert notices() == []
-        learner.algorithm._collector.training_rewards = lambda transitions, rewards: rewards
-        learner.algorithm.replay.begin(learner.algorithm._collector, learner.counters)
+    start([{"run": "first"}], training_rewards=lambda transitions, rewards: rewards)
     assert ["training_rewards" in each.message for each in notices()] == [True]
 
 
@@ -415,10 +418,6 @@ def test_the_spec_refuses(spec, problem):
         make_run(**spec)
 
 
-def test_an_older_worker_refuses_the_plan():
-    assert "experience" in json.loads(make_run([{"run": "first"}]).plan.to_json())["features"]
-
-
 @pytest.mark.learning
 def test_a_run_learns_from_recorded_steps_what_it_does_not_find_alone():
     rng = np.random.default_rng(0)
@@ -428,7 +427,7 @@ def test_a_run_learns_from_recorded_steps_what_it_does_not_find_alone():
     def opens_lock(experience):
         with make_run(experience, task="recorded_tasks:Lock", hyperparameters={"gradientStepsPerStep": 1}) as run:
             run.train(400)
-            policy = run.learners[0].algorithm.replay.sampler._policy
+            policy = run.learners[0].algorithm.rule.policy
             actions = policy.actions.mode(policy(torch.tensor([[0.0], [1.0]])).parameters)
             return bool((actions.numpy() * SIGNS > 0.2).all())
 

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
@@ -18,8 +19,8 @@ import safetensors.numpy
 from gala.errors import UsageError
 from gala.formats.notices import Kind
 from gala.spec import RunSpec
-from gala_worker.algorithms.gala import Gala
-from gala_worker.algorithms.replay import parts
+from gala_worker.algorithms.replay.learner import ReplayLearner
+from gala_worker.algorithms.replay.storage import parts
 from gala_worker.callbacks import Context, LearnerParts
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.system.notices import Channel
@@ -111,20 +112,22 @@ def start(environment=(), experience=None, callbacks=(("Quiet", 0),), **hyper):
     spec = {"environment": ENVIRONMENT | dict(environment), "callbacks": listed, "experience": experience}
     spec["policy"] = {"hiddenSizes": [16], "critic": {"hiddenSizes": [32, 32]}}
     kinds, folder = (Kind.STALE_STEPS, Kind.EXPERIENCE_LOST), Path("second" if experience else "run").absolute()
-    run, begin = make_run("", 10**6, hyper=hyper, spec=spec, folder=folder), Gala.begin
+    run, begin = make_run("", 10**6, hyper=hyper, spec=spec, folder=folder), ReplayLearner.begin
 
-    def begin_with_callbacks(algorithm, collector, counters):
+    def begin_with_callbacks(algorithm, stepper, counters):
         (hooks := Callbacks(run.plan.spec)).start(make_parts(*run.learners))
-        collector.training_rewards = hooks.compute_rewards if hooks.changes_rewards else None
-        begin(algorithm, collector, counters)
+        stepper.hooks = replace(
+            stepper.hooks, training_rewards=hooks.compute_rewards if hooks.changes_rewards else None
+        )
+        begin(algorithm, stepper, counters)
 
-    with Channel() as channel, mock.patch.object(Gala, "begin", begin_with_callbacks), run:
+    with Channel() as channel, mock.patch.object(ReplayLearner, "begin", begin_with_callbacks), run:
         yield run, list_learners(run)[0], lambda: [each.message for each in channel.pending if each.kind in kinds]
 
 
 def count_kept(**options):
     with start(**options) as (_, learner, _):
-        return len(learner.buffer)
+        return len(learner.experience.buffer)
 
 
 def play(steps, **options):
@@ -141,7 +144,7 @@ def test_a_resume_leaves_out_the_steps_from_before_an_edit_and_names_the_file(fi
     play(8, environment=environment)
     with start(environment) as (_, learner, notices):
         (notice,) = notices()
-        assert len(learner.buffer) == 8
+        assert len(learner.experience.buffer) == 8
     assert f"leaves out 40 stale steps, which were stored before a change of {file}; " in notice
     assert "dropStaleSteps=false keeps them" in notice
 
@@ -150,7 +153,7 @@ def test_one_field_keeps_the_steps_after_a_harmless_edit():
     play(40)
     Path("aim_late.py").write_text("BEST = 1\nUNUSED = 2")
     with start(dropStaleSteps=False) as (_, learner, notices):
-        assert (len(learner.buffer), notices()) == (40, [])
+        assert (len(learner.experience.buffer), notices()) == (40, [])
 
 
 def test_a_file_that_is_gone_is_not_taken_for_unchanged():
@@ -175,10 +178,10 @@ def test_the_stale_steps_of_a_recorded_run_are_left_out_too():
     play(8)
     with start(experience=[{"run": "run"}]) as (_, learner, notices):
         (notice,) = notices()
-        assert learner.recorded.size == 8
+        assert learner.experience.recorded.size == 8
     assert notice.startswith("spec.experience[0]: run: the run leaves out 40 stale")
     with start(experience=[{"run": "run"}], dropStaleSteps=False) as (_, learner, notices):
-        assert (learner.recorded.size, notices()) == (48, [])
+        assert (learner.experience.recorded.size, notices()) == (48, [])
 
 
 def test_comments_and_the_code_that_makes_no_steps_may_change():
@@ -186,7 +189,7 @@ def test_comments_and_the_code_that_makes_no_steps_may_change():
     Path("aim_parts/goal.py").write_text("# The goal\nTARGET = (-0.5)\n")
     Path("aim_callback.py").write_text(f"{FILES['aim_callback.py']}\nEDITED = True")
     with start(callbacks=[("Quiet", 2)]) as (_, learner, notices):
-        assert (len(learner.buffer), notices()) == (40, [])
+        assert (len(learner.experience.buffer), notices()) == (40, [])
 
 
 @pytest.mark.parametrize(
@@ -237,8 +240,8 @@ def store_as_in_0_8_0():
     for path in Path("run").glob("*/replay/*"):
         steps, record = parts.read_part(path)
         text = json.dumps({key: value for key, value in record._asdict().items() if key != "callbacks"})
-        metadata = {"format": "gala-replay/2", "record": text, "checksum": parts._compute_checksum(text, steps)}
-        safetensors.numpy.save_file(steps._asdict(), path, metadata)
+        metadata = {"format": "gala-replay/2", "record": text, "checksum": parts._compute_checksum(text, steps[:9])}
+        safetensors.numpy.save_file(dict(zip(steps._fields, steps[:9], strict=False)), path, metadata)
 
 
 def test_an_older_record_with_an_empty_file_is_whole():
@@ -246,7 +249,7 @@ def test_an_older_record_with_an_empty_file_is_whole():
     play(40)
     store_as_in_0_8_0()
     with start() as (_, learner, notices):
-        assert (len(learner.buffer), notices()) == (40, [])
+        assert (len(learner.experience.buffer), notices()) == (40, [])
     assert count_kept(dropStaleSteps=True) == 40
 
 
@@ -259,7 +262,7 @@ def test_steps_with_an_older_record_are_kept_until_the_next_edit():
         run.train(48)
         run.save()
     with start(callbacks=[("Scale", -1)]) as (_, learner, notices):
-        assert (len(learner.buffer), notices()) == (48, [])
+        assert (len(learner.experience.buffer), notices()) == (48, [])
     assert count_kept(callbacks=[("Scale", 1)]) == 0
 
 
@@ -274,7 +277,7 @@ def test_a_corrected_reward_is_learned_and_the_files_of_the_stale_steps_stay():
         run.train(1000)
         run.save()
         assert act_greedily(run, [[0.0]]) == pytest.approx(0.5, abs=0.1)
-        assert (len(learner.buffer), run.learners[0].counters.lost) == (500, 0)
+        assert (len(learner.experience.buffer), run.learners[0].counters.lost) == (500, 0)
         assert ["leaves out 500 stale steps" in each and "goal.py" in each for each in notices()] == [True]
     assert files.items() < {each: each.read_bytes() for each in Path("run").glob("*/replay/*")}.items()
     assert count_kept(dropStaleSteps=False) == 1000
@@ -293,14 +296,14 @@ def test_a_callback_names_its_tasks_and_only_the_present_ones_steps_are_used():
             ("hard", 76, 20),
         ]:
             set_task(run, name)
-            assert len(learner.buffer) == kept
+            assert len(learner.experience.buffer) == kept
             run.train(steps)
         run.save()
         assert ["leaves out 44 stale steps" in each for each in notices()] == [True]
         with pytest.raises(ValueError, match="set_task: the name must be"):
             set_task(run, 2)
     with start() as (run, learner, _):
-        assert (len(learner.buffer), run.learners[0].counters.lost) == (24, 0)
+        assert (len(learner.experience.buffer), run.learners[0].counters.lost) == (24, 0)
     assert count_kept(dropStaleSteps=False) == 24
     assert {parts.read_record(each).task for each in Path("run").glob("*/replay/*")} == {"easy", "hard"}
 

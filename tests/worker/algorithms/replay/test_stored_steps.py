@@ -5,9 +5,9 @@ import pytest
 import torch
 
 from gala.formats.notices import Kind
-from gala_worker.algorithms.replay.learner import FIRST_STEPS
+from gala.spec.learning import FIRST_STEPS
 from gala_worker.system.notices import Channel
-from replay_runs import Tape, list_learners, make_run
+from replay_runs import Tape, list_learners, make_run, take_minibatch
 
 pytestmark = pytest.mark.slow
 
@@ -40,6 +40,7 @@ def assert_equals_the_log(steps, *, missing):
     np.testing.assert_array_equal(steps.environment_rewards, rewards)
     np.testing.assert_array_equal(steps.terminated, terminated)
     np.testing.assert_array_equal(read_numbers(steps.next_observations[~terminated]), after[~terminated])
+    np.testing.assert_array_equal(steps.has_next, ~terminated)
     ids, places = (dict(zip(before, each.tolist(), strict=True)) for each in (steps.episodes, steps.positions))
     for number, following, has_ended in zip(before, after, terminated | truncated, strict=True):
         if not has_ended and following in ids:
@@ -70,9 +71,11 @@ def test_the_stored_steps_equal_the_environments_log(task, options):
         run.train()
         (learner,), is_independent = list_learners(run), options.get("independent", False)
         assert run.learners[0].algorithm.mode.stepping == ("independent" if is_independent else "lockstep")
-        assert learner.gradient_steps >= 4
-        assert len(learner.buffer) == run.steps
-        assert_equals_the_log(learner.buffer.steps, missing=is_independent * len(learner.buffer.moves))  # under way
+        assert learner.pace.made >= 4
+        assert len(learner.experience.buffer) == run.steps
+        assert_equals_the_log(
+            learner.experience.buffer.steps, missing=is_independent * len(learner.experience.buffer.moves)
+        )  # under way
     assert set(Tape.crashes) == ({"step", "reset"} if "crash_rate" in options.get("kwargs", {}) else set())
 
 
@@ -80,7 +83,7 @@ def test_a_crash_with_a_penalty_is_stored_as_a_termination_with_that_cost():
     spec = {"supervision": {"failurePenalty": 3}}
     with make_run("Tape", 200, independent=True, spec=spec, **CRASHING) as run:
         run.train()
-        steps = list_learners(run)[0].buffer.steps
+        steps = list_learners(run)[0].experience.buffer.steps
     has_crashed = ~np.isin(read_numbers(steps.observations), list(Tape.log))
     assert 0 < has_crashed.sum() <= Tape.crashes.count("step") <= has_crashed.sum() + 4
     assert steps.terminated[has_crashed].all()
@@ -93,7 +96,7 @@ def test_the_statistics_count_each_observation_once_however_many_minibatches_are
         with make_run("Tape", FIRST_STEPS + 40, hyper={"gradientStepsPerStep": ratio}) as run:
             run.train()
             moments = torch.hstack(tuple(run.learners[0].agent._acting.policy.normalisation.moments))
-            return list_learners(run)[0].gradient_steps, run.steps, moments
+            return list_learners(run)[0].pace.made, run.steps, moments
 
     (none, steps, without), (many, _, moments) = measure(0.001), measure(2)
     assert (none, many) == (0, 80)
@@ -104,9 +107,9 @@ def test_the_statistics_count_each_observation_once_however_many_minibatches_are
 def test_a_minibatch_has_the_present_statistics_and_bootstraps_all_steps_but_terminations():
     with make_run("Tape", FIRST_STEPS + 40, hyper=FEW | {"minibatchSteps": 256, "discount": 0.5}) as run:
         run.train()
-        sampler, statistics = list_learners(run)[0].sampler, run.learners[0].agent._acting.policy.normalisation
-        sampler.discard()
-        batch = sampler.draw()
+        learner, statistics = list_learners(run)[0], run.learners[0].agent._acting.policy.normalisation
+        learner.rule.note_refill(0)
+        batch = take_minibatch(learner)
     before, after = (batch.critic_inputs * statistics.variance.sqrt() + statistics.mean).round()[:, 0].view(2, -1)
     logged = [Tape.log[int(each)] for each in before]
     assert batch.discounts.tolist() == [0.0 if each.terminated else 0.5 for each in logged]
@@ -121,9 +124,9 @@ def test_steps_with_rewards_that_are_not_finite_are_left_out_with_a_notice():
         run.train()
         spoiled = [number for number, each in Tape.log.items() if not np.isfinite(each.reward)]
         assert len(spoiled) >= 5
-        assert len(list_learners(run)[0].buffer) == run.steps - len(spoiled)
+        assert len(list_learners(run)[0].experience.buffer) == run.steps - len(spoiled)
         assert run.average().isfinite().all()
-        assert_equals_the_log(list_learners(run)[0].buffer.steps, missing=len(spoiled))
+        assert_equals_the_log(list_learners(run)[0].experience.buffer.steps, missing=len(spoiled))
     assert "a reward of simulator" in next(
         each.message for each in channel.pending if each.kind == Kind.STEPS_NOT_FINITE
     )
@@ -134,11 +137,11 @@ def test_the_steps_of_a_games_agents_are_drawn_alike_also_after_a_resume(tmp_pat
     options = {"simulators": 2, "independent": independent, "hyper": FEW, "folder": tmp_path}
     with make_run("make_game", 60, **options) as run:
         run.train()
-        before = list_learners(run)[0].buffer.moves.copy()
+        before = list_learners(run)[0].experience.buffer.moves.copy()
         run.save()
     with make_run("make_game", 80, **options) as run:
         run.train()
-        buffer = list_learners(run)[0].buffer
+        buffer = list_learners(run)[0].experience.buffer
         assert set(buffer.steps.simulators) == {0, 1, 3, 4}
         assert not np.ptp(np.reshape([before, buffer.moves], (4, 3)), axis=1).any()
 
@@ -149,19 +152,17 @@ def test_stored_steps_follow_a_change_of_reward_clipping(tmp_path, clips):
         run.train(20)
         run.save()
     with make_run("Tape", 1000, hyper={"rewardClipping": clips}, folder=tmp_path) as run:
-        steps = list_learners(run)[0].buffer.steps
+        steps = list_learners(run)[0].experience.buffer.steps
     assert steps.size >= 20
     raw = [Tape.log[each].reward for each in read_numbers(steps.observations)]
     np.testing.assert_array_equal(steps.rewards, np.ones(steps.size) if clips else raw)
 
 
 def test_stored_steps_keep_a_callbacks_rewards(tmp_path):
-    with make_run("Tape", 1000, folder=tmp_path) as run:
-        (learner,) = list_learners(run)
-        learner._collector.training_rewards = lambda transitions, rewards: -rewards
-        run.train(20)
-        run.save()
-        learner.begin(learner._collector, learner._counters)  # loads the steps a second time
-        steps = learner.buffer.steps
+    for total in (20, 40):
+        with make_run("Tape", 1000, folder=tmp_path, training_rewards=lambda transitions, rewards: -rewards) as run:
+            run.train(total)
+            run.save()
+            steps = list_learners(run)[0].experience.buffer.steps
     assert steps.size >= 40
     np.testing.assert_array_equal(steps.rewards, -steps.environment_rewards)

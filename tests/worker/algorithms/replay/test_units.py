@@ -9,9 +9,9 @@ import pytest
 from gala import names
 from gala.errors import SimulatorError
 from gala.formats.notices import Kind
-from gala_worker.algorithms.replay.learner import FIRST_STEPS
+from gala.spec.learning import FIRST_STEPS
 from gala_worker.system.notices import Channel
-from replay_runs import Aim, act_greedily, list_learners, make_run
+from replay_runs import Aim, act_greedily, list_learners, make_run, take_minibatch
 
 pytestmark = pytest.mark.slow
 
@@ -73,7 +73,7 @@ def test_the_first_success_of_a_task_with_small_costs_keeps_most_of_its_weight()
     kwargs = {"units": [1, 1, 0.05], "bad_rewards": {"20": 200.0}}
     with make_run("Aim", 100, simulators=1, hyper={"minibatchSteps": 2048}, kwargs=kwargs) as run:
         run.train()
-        rewards = list_learners(run)[0].sampler.draw().rewards
+        rewards = take_minibatch(*list_learners(run)).rewards
     assert rewards.max() > -500 * rewards.min()
 
 
@@ -86,6 +86,6 @@ def test_a_learner_that_has_lost_its_buffer_counts_the_lost_steps_in_the_reward_
     with make_run("Aim", 10_000, simulators=16, kwargs={"units": [1, 1, 0.001]}, folder=tmp_path) as run:
         run.train(320 + 160)
         for _ in range(1000):
-            list_learners(run)[0].sampler.draw()
+            take_minibatch(*list_learners(run))
         scale = run.learners[0].agent._acting.policy.critics.reward_scale.item()
     assert scale == pytest.approx(before * (320 / 480) ** 0.5, rel=0.01)

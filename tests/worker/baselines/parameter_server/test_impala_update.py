@@ -11,6 +11,7 @@ import pytest
 import torch
 from torch import Tensor
 
+from collectors import build_collector
 from gala.spec import Environment, Hyperparameters, Policy
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, Batch, RolloutLayout
@@ -82,13 +83,12 @@ def learner(simulators: Simulators, *, recurrent: bool = False) -> tuple[ActorCr
 
 
 def collector(simulators: Simulators, policy: ActorCritic, *, record: bool = True) -> Collector:
-    return Collector(
+    return build_collector(
         simulators,
         policy,
         rollout_length=T,
         clip_rewards=False,
         compute_type=torch.float32,
-        device=torch.device("cpu"),
         seed=1,
         record=record,
         observe=False,

@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 import torch
 
+from collectors import build_collector
 from gala.errors import SimulatorError
 from gala.plan import plan
 from gala.spec import Environment, Hyperparameters, Policy, parse
@@ -25,7 +26,6 @@ from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import make_simulators
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
-from gala_worker.rollout import Collector
 from gala_worker.training.checks.base import Training
 from gala_worker.training.checks.skipped_updates import MAX_CONSECUTIVE_SKIPS, MAX_FIRST_SKIPS, SkippedUpdates
 from toy_environments import LENGTH, Flawed
@@ -59,13 +59,12 @@ class LocalLearner:
         spaces = self.simulators.observation_space, self.simulators.action_space
         self.policy = make_policy(*spaces, policy or Policy(), seed=0)
         self.flat = FlatState(self.policy, self.policy.gossiped_buffers())
-        self.collector = Collector(
+        self.collector = build_collector(
             self.simulators,
             self.policy,
             rollout_length=steps,
             clip_rewards=False,
             compute_type=torch.float32,
-            device=torch.device("cpu"),
             seed=0,
             record=algorithm != "GALA-A2C",
             max_reward=impala.ImpalaActor.max_reward if algorithm == "IMPALA" else np.inf,
@@ -307,6 +306,6 @@ def test_a_gossip_learner_whose_gradient_overflows_continues_but_does_not_end_as
     skipped = skipped_updates("GALA-A2C", 0, Events(), lambda: 0.0)
     run_updates(skipped, learner, counters, MAX_CONSECUTIVE_SKIPS + 1)
     with pytest.raises(SimulatorError, match="101 of 101 updates were skipped: the gradient is not finite"):
-        skipped.on_end(Training(None, counters, None, None), bool)
+        skipped.on_end(Training(None, counters, None), bool)
     counters.updates *= 2
-    skipped.on_end(Training(None, counters, None, None), bool)
+    skipped.on_end(Training(None, counters, None), bool)

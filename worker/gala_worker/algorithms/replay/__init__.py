@@ -1,1 +1,1 @@
-"""GALA-SAC's local learner: its replay buffer, its gradient step, and the pace of both."""
+"""Gossip learners with a replay buffer. `learner` has the loop over a `pace`, an `experience` and an `update_rule`."""

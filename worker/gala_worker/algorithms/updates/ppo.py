@@ -2,7 +2,7 @@
 
 PPO is an alternative to `a2c` as GALA's local learner. It revisits a rollout after the parameters have changed, so it
 needs a `Recording` instead of cached activations. `PPO.update` learns from a whole rollout, alone or synchronously;
-`rolling` arranges the same steps around a window.
+`gala_ppo` arranges the same steps around a window.
 """
 
 from __future__ import annotations
@@ -161,7 +161,7 @@ class PPO:
             ValueError: the rollout was not recorded.
         """
         if rollout.recording is None:
-            raise ValueError("PPO learns from recorded rollouts: Collector(record=True)")
+            raise ValueError("PPO learns from recorded rollouts: Stepper(record=True)")
         hyper = self._hyper
         momentum = self.momentum if self.momentum is not None and self.momentum.weight else None
         state = self.begin_update(progress, keep_parameters=measure_update or momentum is not None)

@@ -22,7 +22,7 @@ from gala.spec import Hyperparameters
 from gala_worker.algorithms.updates.credit import Counts, CreditGuard
 from gala_worker.algorithms.updates.shares import Shares
 from gala_worker.environments.spaces.tensors import upload
-from gala_worker.model.transitions import Outcomes
+from gala_worker.model.transitions import RawOutcomes
 from gala_worker.rollout import Recording, Rollout, Segment
 from gala_worker.rollout.records import find_cut_steps
 
@@ -241,12 +241,14 @@ class Window:
         fractions: npt.NDArray[np.float64] = ((left + parts) // groups - left // groups) * groups / views.parts
         return fractions
 
-    def _gather_outcomes(self, at: Counts) -> Outcomes | None:
+    def _gather_outcomes(self, at: Counts) -> RawOutcomes | None:
         if not self._keeps_outcomes:
             return None
         last, ends = self._last_observations, np.flatnonzero(self._ended[at])
         places = zip(ends.tolist(), at.ravel()[ends].tolist(), strict=True)
-        return Outcomes(self._raw_rewards[at], {position: last[place] for position, place in places if place in last})
+        return RawOutcomes(
+            self._raw_rewards[at], {position: last[place] for position, place in places if place in last}
+        )
 
     def _locate(self, steps: Counts, columns: Counts) -> Counts:
         return steps % self._capacity * len(self._columns) + columns

@@ -35,7 +35,7 @@ from gala_worker.baselines.allreduce.state_sync import ReduceBuffer, StateSync, 
 from gala_worker.checkpointing.frozen_weights import hash_tensors
 from gala_worker.checkpointing.state import Counters
 from gala_worker.gossip.diagnostics import open_diagnostics
-from gala_worker.rollout import Collector, Rollout
+from gala_worker.rollout import Rollout, Stepper
 from gala_worker.system import time_shares
 from gala_worker.transport.stats import GossipStats
 
@@ -68,6 +68,7 @@ class SynchronousA2C(Algorithm):
 
     def __init__(self, setup: Setup, acting: PolicySetup) -> None:
         super().__init__(setup)
+        self._spec = acting.spec
         self._learner = self._make_learner(acting)
         self._summand_size = len(setup.flat.gradient) + 2
         self._statistics = SharedStatistics(acting.policy)
@@ -127,9 +128,8 @@ class SynchronousA2C(Algorithm):
             raise lost
         self._lost_state_error = lost
 
-    def begin(self, collector: Collector | None, counters: Counters) -> None:
-        assert collector is not None
-        self._collector = collector
+    def begin(self, stepper: Stepper | None, counters: Counters) -> None:
+        self._collector = self.make_collector(stepper, self._spec, counters)
         if len(self.plan.ranks) == 1:
             self._trace(counters)
 

@@ -16,7 +16,7 @@ from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.baselines.allreduce.a2c import Finish, SynchronousA2C
 from gala_worker.baselines.allreduce.process_group import ProcessGroup
 from gala_worker.checkpointing.state import Counters
-from gala_worker.rollout import Collector, Rollout
+from gala_worker.rollout import Rollout
 from gala_worker.system import time_shares
 
 
@@ -25,14 +25,6 @@ class SynchronousPPO(SynchronousA2C):
 
     _learner: PPO
     _sends_gradient = False
-
-    @property
-    def records(self) -> bool:
-        return True
-
-    def begin(self, collector: Collector | None, counters: Counters) -> None:
-        super().begin(collector, counters)
-        self.watch_batch(self._collector)
 
     def step(self, counters: Counters, *, measure: bool) -> Update | None:
         self._learner.set_batch(self.mode.batch, self._collector)  # a new plan has discarded any update in progress

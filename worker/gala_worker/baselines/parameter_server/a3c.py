@@ -26,7 +26,7 @@ from gala_worker.baselines.parameter_server.a3c_payload import PayloadLayout
 from gala_worker.baselines.parameter_server.base import ParameterServer, ParameterServerWorker
 from gala_worker.checkpointing.state import Counters
 from gala_worker.model.normalisation.vectors import Moments
-from gala_worker.rollout import Collector
+from gala_worker.rollout import Stepper
 from gala_worker.system import time_shares
 
 FIRST_PARAMETERS_SECONDS: Final = 5.0
@@ -86,14 +86,14 @@ class ActorLearner(ParameterServerWorker):
 
     def __init__(self, setup: Setup, acting: PolicySetup) -> None:
         self._layout = PayloadLayout(acting.policy)
-        super().__init__(setup, contribution_bytes=self._layout.num_bytes)
+        super().__init__(setup, acting, contribution_bytes=self._layout.num_bytes)
         self._learner = A2C(acting.policy, setup.flat, setup.plan.spec.hyperparameters)
         self._normalisation = acting.policy.normalisation
         if self._normalisation is not None:
             self._normalisation.track_recent()
 
-    def begin(self, collector: Collector | None, counters: Counters) -> None:
-        super().begin(collector, counters)
+    def begin(self, stepper: Stepper | None, counters: Counters) -> None:
+        super().begin(stepper, counters)
         # Learn this rank's step count from before a restart first; a later jump would distort the reported speed.
         self.load_parameters(counters, FIRST_PARAMETERS_SECONDS)
 

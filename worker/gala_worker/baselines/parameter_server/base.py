@@ -20,12 +20,12 @@ from gala.errors import SimulatorError
 from gala.plan import RunPlan
 from gala.processes.restarts import REFUSAL
 from gala.support.rate_limited_log import RateLimitedLogger
-from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, Setup
+from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, PolicySetup, Setup
 from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.baselines.hub import BytesLike, Contribution, HubClient, HubServer, Identity
 from gala_worker.checkpointing.frozen_weights import ROUNDING, compute_fingerprint, make_waves
 from gala_worker.checkpointing.state import Counters
-from gala_worker.rollout import Collector
+from gala_worker.rollout import Stepper
 from gala_worker.system import time_shares
 from gala_worker.transport.messages import Refusal
 from gala_worker.transport.stats import GossipStats
@@ -87,7 +87,7 @@ class ParameterServer(Algorithm):
     def open(self, *, resumes: bool = False) -> None:
         self._hub.start()
 
-    def begin(self, collector: Collector | None, counters: Counters) -> None:
+    def begin(self, stepper: Stepper | None, counters: Counters) -> None:
         self._counters, self._frozen = counters, _fingerprint_frozen(self.setup)
         self.publish(counters)
 
@@ -172,8 +172,9 @@ class ParameterServerWorker(Algorithm):
 
     must_learn = True
 
-    def __init__(self, setup: Setup, *, contribution_bytes: int) -> None:
+    def __init__(self, setup: Setup, acting: PolicySetup, *, contribution_bytes: int) -> None:
         super().__init__(setup)
+        self._spec = acting.spec
         self._hub = HubClient(
             setup.plan,
             make_identity(setup),
@@ -204,9 +205,8 @@ class ParameterServerWorker(Algorithm):
     def open(self, *, resumes: bool = False) -> None:
         self._hub.start()
 
-    def begin(self, collector: Collector | None, counters: Counters) -> None:
-        assert collector is not None
-        self._collector = collector
+    def begin(self, stepper: Stepper | None, counters: Counters) -> None:
+        self._collector = self.make_collector(stepper, self._spec, counters)
 
     def step(self, counters: Counters, *, measure: bool) -> Update | None:
         time_shares.switch(time_shares.GOSSIP)

@@ -108,7 +108,7 @@ class ImpalaActor(ParameterServerWorker):
 
     def __init__(self, setup: Setup, acting: PolicySetup) -> None:
         self._layout = _make_layout(setup, acting)
-        super().__init__(setup, contribution_bytes=self._layout.num_bytes)
+        super().__init__(setup, acting, contribution_bytes=self._layout.num_bytes)
 
     @property
     def records(self) -> bool:

@@ -9,7 +9,6 @@ from gala.plan import RunPlan
 from gala_worker.algorithms.base import Algorithm, UpdateResult
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode
-from gala_worker.rollout import Collector
 
 
 class Training(NamedTuple):
@@ -18,8 +17,6 @@ class Training(NamedTuple):
     plan: RunPlan
     counters: Counters
     algorithm: Algorithm
-    collector: Collector | None
-    """None on ranks that do not act."""
 
 
 class Check:

@@ -20,7 +20,7 @@ from gala.support.rate_limited_log import RateLimitedLogger
 from gala_worker.algorithms.base import UpdateResult
 from gala_worker.checkpointing.state import Counters
 from gala_worker.observability.metrics import MetricsWriter
-from gala_worker.rollout import Collector
+from gala_worker.rollout import Consumer
 from gala_worker.training.checks.base import Check, Training
 
 log = logging.getLogger(__name__)
@@ -64,9 +64,9 @@ class SkippedUpdates(Check):
         self._advice = "the cause is in the `skipped` events of the learner's metrics.jsonl"
 
     def on_update(self, training: Training, update: UpdateResult | None) -> None:
-        self.check_update(update, training.collector, training.counters)
+        self.check_update(update, training.algorithm.consumer, training.counters)
 
-    def check_update(self, update: UpdateResult | None, collector: Collector | None, counters: Counters) -> None:
+    def check_update(self, update: UpdateResult | None, consumer: Consumer | None, counters: Counters) -> None:
         """Count and report the update if it was skipped. Call it after every `Algorithm.step`, with its result.
 
         Raises:
@@ -77,7 +77,7 @@ class SkippedUpdates(Check):
         if update is None and not has_acted:
             return
         is_skipped = update is not None and update.is_skipped
-        bad_data = collector.find_bad_data() if collector is not None and (is_skipped or has_acted) else None
+        bad_data = consumer.find_bad_data() if consumer is not None and (is_skipped or has_acted) else None
         if bad_data is None and not is_skipped:
             self._consecutive = 0
             return

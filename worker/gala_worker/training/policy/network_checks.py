@@ -29,7 +29,7 @@ from gala_worker.algorithms.base import UpdateResult
 from gala_worker.evaluation.differences import compare_outputs
 from gala_worker.model import ActorCritic
 from gala_worker.model.flat import FlatState
-from gala_worker.rollout import Collector
+from gala_worker.rollout import Consumer
 from gala_worker.system.notices import notify
 from gala_worker.training.checks.base import Check, Training
 from gala_worker.training.policy.fresh_policy import FreshPolicy, compute_stored_outputs
@@ -50,11 +50,11 @@ MIN_REMAINING: Final = 3.0
 class NetworkChecks(Check):
     """Runs the checks when they are due."""
 
-    def __init__(self, policy: ActorCritic, flat: FlatState, collector: Collector, fresh: FreshPolicy | None) -> None:
+    def __init__(self, policy: ActorCritic, flat: FlatState, consumer: Consumer, fresh: FreshPolicy | None) -> None:
         """Prepare the checks. Without `fresh` the stored model is not checked: one learner of a run does that."""
-        self._policy, self._flat, self._collector = policy, flat, collector
+        self._policy, self._flat, self._consumer = policy, flat, consumer
         self._fresh, self._first_progress = fresh, math.inf
-        self._batches: deque[Tensor] = deque(maxlen=max(2, math.ceil(MIN_ROWS / len(collector.observations))))
+        self._batches: deque[Tensor] = deque(maxlen=max(2, math.ceil(MIN_ROWS / len(consumer.observations))))
         self._updates, self._due_updates = 0, 1
         self._due_time = self._stored_due_time = time.monotonic() + INTERVAL_SECONDS
         self._loading: threading.Thread | None = None
@@ -81,7 +81,7 @@ class NetworkChecks(Check):
             self._loading.join(0.1)
 
     def _check(self, *, with_stored_model: bool, may_refuse: bool = True) -> None:
-        self._batches.append(self._collector.observations[:MAX_ROWS].clone())
+        self._batches.append(self._consumer.observations[:MAX_ROWS].clone())
         observations, device = torch.cat([*self._batches]), self._policy.device
         self._flat.reattach()
         before = self._flat.vector.clone()

@@ -23,7 +23,7 @@ class Minibatch(NamedTuple):
     noise: Tensor
     """[2 N, D], standard normal, for the policy's actions at the inputs."""
     excess: float = 1.0
-    """The root mean square of the buffer's rewards over their scale. It exceeds 1 where rare penalties dominate."""
+    """`RewardScale.excess`. It bends the `ValueCurve`, and multiplies the norm at which the gradient is clipped."""
 
 
 class Losses(NamedTuple):

@@ -1,7 +1,7 @@
 """The gradient step of soft actor-critic (Haarnoja et al. 2018, arXiv 1812.05905).
 
-The critics, the actor and the temperature are in one vector, and make one step of one Adam together. README.md beside
-this package has the reasons for the constants.
+The critics, the actor and the temperature are in one vector, and make one step of one Adam together.
+`algorithms/README.md` has the reasons for the constants.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from gala.spec import Hyperparameters
 from gala.spec.learning import DEFAULT_TARGET_ENTROPY
 from gala_worker.algorithms.optimizers.adam import AVERAGE, Adam
 from gala_worker.algorithms.optimizers.rmsprop import SQUARE_AVERAGE
-from gala_worker.algorithms.replay import mlp_gradient
-from gala_worker.algorithms.replay.minibatch import Losses, Minibatch
-from gala_worker.algorithms.replay.pull import NOISE_PULL
-from gala_worker.algorithms.replay.value_curve import ValueCurve
+from gala_worker.algorithms.replay.sac import mlp_gradient
+from gala_worker.algorithms.replay.sac.minibatch import Losses, Minibatch
+from gala_worker.algorithms.replay.sac.pull import NOISE_PULL
+from gala_worker.algorithms.replay.sac.value_curve import ValueCurve
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.network import Mlp
 from gala_worker.model.policy import Inputs, SoftActorCritic
@@ -31,7 +31,7 @@ USUAL_SQUARE: Final = 1e-3
 
 
 class SAC:
-    """The SAC update rule, with the optimiser of one learner."""
+    """SAC's losses, with the optimiser of one learner."""
 
     def __init__(
         self, policy: SoftActorCritic, flat: FlatState, hyper: Hyperparameters, compute_type: torch.dtype

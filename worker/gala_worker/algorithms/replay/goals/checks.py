@@ -12,8 +12,8 @@ from gala.errors import SimulatorError
 from gala.formats.notices import Kind
 from gala.processes.restarts import REFUSAL
 from gala.spec import RunSpec
-from gala_worker.algorithms.replay.buffer import Steps
-from gala_worker.algorithms.replay.goal_task import GoalTask
+from gala_worker.algorithms.replay.goals.task import GoalTask
+from gala_worker.algorithms.replay.steps.buffer import Steps
 from gala_worker.environments import Simulators, goals
 from gala_worker.environments.goals import ACHIEVED, DESIRED, FIELD, GOAL_KEYS, REWARD, TERMINATED
 from gala_worker.environments.pool.simulators import PooledSimulators
@@ -26,6 +26,8 @@ MAX_DIFFERING_SHARE: Final = 1e-4
 """Fewer differences are accepted, since the rounding of goals to float32 can move one across a threshold."""
 MIN_PROBED: Final = 128
 """The steps after which a goal that has never mattered to an outcome is refused."""
+MAX_RECORDED: Final = 1024
+"""The recorded steps that are compared."""
 COARSE_ROUNDING: Final = 1e-4
 """The share of the goals' range from which their rounding to float32 is named as a cause."""
 
@@ -47,6 +49,17 @@ def suggest_hindsight(spec: RunSpec, simulators: Simulators) -> None:
             f"{spec.environment.id} is a goal task; if its reward is sparse, GALA-SAC with {FIELD}: true needs far "
             "fewer steps; false hides this notice",
             Kind.GOAL_TASK,
+        )
+
+
+def check_recorded(task: GoalTask, recorded: Steps) -> None:
+    """Give a notice if many recorded steps have other rewards than the task's function gives."""
+    steps = recorded.select(np.random.default_rng(0).permutation(recorded.size)[:MAX_RECORDED])
+    differs = task.compare(steps, task.evaluate(*(task.read(steps.next_observations, it) for it in GOAL_KEYS))).differs
+    if differs.sum() >= max(MIN_DIFFERING, len(differs) / 10):
+        notify(
+            f"spec.experience: about {differs.mean():.0%} of the recorded steps have other rewards than {REWARD} "
+            "gives, and keep their own goals; record them with this run's settings"
         )
 
 

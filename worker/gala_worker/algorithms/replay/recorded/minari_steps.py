@@ -13,15 +13,16 @@ import numpy as np
 
 from gala.errors import UsageError, describe_exception, describe_installation
 from gala.spec import Environment
-from gala_worker.algorithms.replay.buffer import Steps
-from gala_worker.algorithms.replay.rows import EpisodeCounter, OtherSpacesError
+from gala_worker.algorithms.replay.steps.buffer import Steps
+from gala_worker.algorithms.replay.steps.episodes import EpisodeCounter
+from gala_worker.algorithms.replay.steps.spaces import OtherSpacesError
 from gala_worker.environments.creation.conformance import ObservationChecker
 from gala_worker.environments.spaces.actions import list_parts
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.observations import abbreviate_space, is_text, walk_space
 from gala_worker.environments.spaces.rewards import narrow_rewards
 from gala_worker.environments.spaces.tensors import list_leaves, map_leaves
-from gala_worker.model.policy import SoftActorCritic
+from gala_worker.model.policy import ActorCritic
 from gala_worker.model.scaling import compute_action_scaling, describe_bounds
 from gala_worker.system.notices import notify
 
@@ -34,11 +35,11 @@ class MinariSteps:
         location: str,
         subject: str,
         adapter: SpaceAdapter,
-        policy: SoftActorCritic,
+        policy: ActorCritic,
         *,
         keeps_terminal: bool = False,
     ) -> None:
-        """Open a folder or an id. `subject` begins notices, `adapter` is the simulators', and see `read_steps`.
+        """Open a folder or an id. `subject` begins notices, `adapter` is the simulators', and see `StepReader`.
 
         Raises: UsageError if it cannot be read; OtherSpacesError.
         """
@@ -121,7 +122,7 @@ class MinariSteps:
         rewards = narrow_rewards(np.asarray(episode.rewards, np.float64).reshape(size))
         terminated = np.asarray(episode.terminations, np.bool_).reshape(size)
         last = list_leaves(map_leaves(lambda part: np.asarray(part[size]), episode.observations))
-        # As with the simulators, the observation before stands in for a terminal one and an unusable last one.
+        # As with the simulators, a terminal observation and an unusable last one count as missing.
         is_finite = all(it.dtype.kind != "f" or np.isfinite(it).all() for it in last)
         has_last = is_finite and (self._keeps_terminal or not terminated[-1])
         observations = map_leaves(lambda part: part[: size + has_last], episode.observations)
@@ -129,9 +130,10 @@ class MinariSteps:
         if self._policy.encoders is not None:
             rows = self._policy.encoders.encode(rows, self._policy.device)
         after = rows[np.minimum(np.arange(size) + 1, len(rows) - 1)]
+        has_next = np.arange(size) < len(rows) - 1
         origin = np.zeros(size, np.int32), np.full(size, episode_id), np.arange(size, dtype=np.int32)
         actions = self._scale_actions(episode.actions, size)
-        return Steps(rows[:size], actions, rewards, rewards, after, terminated, *origin)
+        return Steps(rows[:size], actions, rewards, rewards, after, terminated, *origin, has_next)
 
     def _scale_actions(self, recorded: Any, size: int) -> Any:
         """Return an episode's actions [T, D] with -1 and 1 for the bounds. Those that are not finite stay so."""

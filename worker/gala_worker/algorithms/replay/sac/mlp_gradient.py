@@ -13,9 +13,9 @@ from typing import Any, Final
 import torch
 from torch import Tensor
 
-from gala_worker.algorithms.replay.minibatch import Losses, Minibatch
-from gala_worker.algorithms.replay.pull import NOISE_PULL
-from gala_worker.algorithms.replay.value_curve import ValueCurve
+from gala_worker.algorithms.replay.sac.minibatch import Losses, Minibatch
+from gala_worker.algorithms.replay.sac.pull import NOISE_PULL
+from gala_worker.algorithms.replay.sac.value_curve import ValueCurve
 from gala_worker.model.distributions import HALF_LOG_TAU, MAX_LOG_STD, MIN_LOG_STD
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.critics import NORM_EPSILON

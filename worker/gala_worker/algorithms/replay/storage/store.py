@@ -25,11 +25,11 @@ from gala.errors import CheckpointError, UsageError
 from gala.formats import replay_files
 from gala.formats.notices import Kind
 from gala_worker.algorithms.base import Setup
-from gala_worker.algorithms.replay import tally
-from gala_worker.algorithms.replay.buffer import ReplayBuffer, Steps
-from gala_worker.algorithms.replay.parts import Part, Record, read_part, read_record, write_part
-from gala_worker.algorithms.replay.rows import OtherSpacesError, check_spaces
-from gala_worker.algorithms.replay.stale_steps import FIELD, MAX_SHOWN, StaleSteps
+from gala_worker.algorithms.replay.steps.buffer import ReplayBuffer, Steps
+from gala_worker.algorithms.replay.steps.spaces import OtherSpacesError, check_spaces
+from gala_worker.algorithms.replay.storage import tally
+from gala_worker.algorithms.replay.storage.parts import Part, Record, read_part, read_record, write_part
+from gala_worker.algorithms.replay.storage.stale_steps import FIELD, MAX_SHOWN, StaleSteps
 from gala_worker.checkpointing.state import Counters
 from gala_worker.system.notices import notify
 from gala_worker.system.user_code.source_hashes import SourceHashes
@@ -57,6 +57,7 @@ class ReplayStore:
         spaces: Mapping[str, Any],
         sources: SourceHashes,
         convert: Callable[[Steps], Steps],
+        task: str | None,
     ) -> None:
         """`convert` is applied to the steps that are loaded."""
         self._run_dir, self._rank, self._counters, self._buffer = (
@@ -69,7 +70,7 @@ class ReplayStore:
         self._drops = setup.plan.spec.hyperparameters.drop_stale_steps
         self.learners, self.given_up = setup.plan.spec.learners, {*setup.plan.given_up} - {self._rank}
         """See `replay_files.find_heir`. A learner that is started again may still find itself in the plan's list."""
-        self.task: str | None = None
+        self.task = task
         """`Record.task` of new steps. Unless a callback has named it, `load` takes that of the last stored ones."""
         self.rejected = self.stale = 0
         """The steps since the last write that the owner has not added, and the stale ones that are left out."""
@@ -237,8 +238,9 @@ class ReplayStore:
         counters.repeated = max(repeated, steps - self._first_steps - counters.adopted)
         return counters.steps + counters.repeated
 
-    def note_steps(self) -> None:
-        """Record the number of steps so far, for the process that follows a kill."""
+    def note_steps(self, rejected: int) -> None:
+        """Record the number of steps so far, for the process that follows a kill. Some new ones may be `rejected`."""
+        self.rejected += rejected
         self._tally.write(self._count_made(self._rank))
 
     def _count_kept(self) -> Counter[str]:

@@ -20,15 +20,14 @@ import numpy as np
 import numpy.typing as npt
 
 from gala_worker.algorithms.base import PolicySetup
-from gala_worker.algorithms.replay.buffer import ReplayBuffer, Steps
-from gala_worker.algorithms.replay.goal_checks import MIN_DIFFERING, GoalCheck
-from gala_worker.algorithms.replay.goal_task import GoalTask
+from gala_worker.algorithms.replay.goals.checks import GoalCheck, check_recorded
+from gala_worker.algorithms.replay.goals.task import GoalTask
+from gala_worker.algorithms.replay.steps.buffer import ReplayBuffer, Steps
 from gala_worker.environments import Simulators
 from gala_worker.environments.base import Flags
-from gala_worker.environments.goals import ACHIEVED, FIELD, GOAL_KEYS, REWARD
+from gala_worker.environments.goals import ACHIEVED, GOAL_KEYS
 from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.divergence import DivergenceFilter
-from gala_worker.system.notices import notify
 
 SHARE: Final = 0.8
 """The share of a minibatch that gets new goals: the paper's four for each real one."""
@@ -72,16 +71,17 @@ def find_ending_reward(steps: Steps) -> float:
 class Hindsight:
     """Gives new goals to the steps that are drawn from a buffer, or from recorded steps."""
 
-    def __init__(self, acting: PolicySetup, simulators: Simulators, buffer: ReplayBuffer, *, clips: bool) -> None:
+    def __init__(
+        self, acting: PolicySetup, simulators: Simulators, buffer: ReplayBuffer, recorded: Steps | None, *, clips: bool
+    ) -> None:
         """See `GoalTask`. `clips` tells whether the run clips its rewards."""
-        assert acting.spec is not None
         self._task = GoalTask(acting.spec, simulators, acting.observation_space)
         self._policy, self._buffer, self._clips = acting.policy, buffer, clips
+        self._recorded = None if recorded is None else (recorded, Futures(recorded))
         self._check, self._new = GoalCheck(self._task), list[Steps]()
         self._futures: Futures | None = None
-        self._recorded_futures: Futures | None = None
         self._next_index, self._divergence = 0.0, DivergenceFilter()
-        self._ending = self._recorded_ending = np.inf
+        self._ending, self._recorded_ending = np.inf, np.inf if recorded is None else find_ending_reward(recorded)
         """`find_ending_reward` of the buffer, and of the recorded steps."""
         self._unsettled = 0
         """The next batches, which may have steps from before a change of the simulators."""
@@ -92,7 +92,10 @@ class Hindsight:
         if sum(each.size for each in self._new) < min(max(self._check.compared, FIRST_BATCH), MAX_BATCH):
             return
         steps, self._new = Steps.join(self._new), []
+        is_first = not self._check.compared
         self._check.add(steps, is_settled=not self._unsettled)
+        if is_first and self._recorded is not None:
+            check_recorded(self._task, self._recorded[0])
         self._unsettled = max(0, self._unsettled - 1)
         # Real goals may all be alike, and their statistics would then push every new one beyond the clipping.
         rows = self._task.replace_goals(steps.observations, slice(None), self._task.read(steps.observations, ACHIEVED))
@@ -112,44 +115,33 @@ class Hindsight:
         if self._futures is None or buffer.added >= self._next_index:
             self._futures, self._next_index = Futures(buffer.steps), buffer.added + INDEX_GROWTH * len(buffer)
             self._ending = find_ending_reward(buffer.steps)
-        return self._relabel(drawn, buffer.steps, self._futures, rng)[0]
+        return self._relabel(drawn, buffer.steps, self._futures, rng)
 
-    def relabel_recorded(self, drawn: Steps, recorded: Steps, rng: np.random.Generator) -> Steps:
-        """Do the same for steps of `recorded`, which never change."""
-        if self._recorded_futures is None:
-            self._recorded_futures, self._recorded_ending = Futures(recorded), find_ending_reward(recorded)
-        steps, differs = self._relabel(drawn, recorded, self._recorded_futures, rng)
-        if differs.sum() >= max(MIN_DIFFERING, len(differs) / 10):
-            notify(
-                f"spec.experience: about {differs.mean():.0%} of the recorded steps have other rewards than {REWARD} "
-                "gives, and keep their own goals; record them with this run's settings",
-                topic=f"{FIELD} recorded",
-            )
-        return steps
+    def relabel_recorded(self, drawn: Steps, rng: np.random.Generator) -> Steps:
+        """Do the same for recorded steps."""
+        assert self._recorded is not None
+        return self._relabel(drawn, *self._recorded, rng)
 
-    def _relabel(self, drawn: Steps, source: Steps, futures: Futures, rng: np.random.Generator) -> tuple[Steps, Flags]:
-        """Also return `Comparison.differs` of the steps that were chosen for new goals."""
+    def _relabel(self, drawn: Steps, source: Steps, futures: Futures, rng: np.random.Generator) -> Steps:
         task = self._task
         rows, is_found = futures.choose(drawn, source, rng)
         chosen = np.flatnonzero(is_found & (rng.random(drawn.size) < SHARE))
         if not len(chosen):
-            return drawn, np.zeros(0, np.bool_)
+            return drawn
         steps, later = drawn.select(chosen), task.read(source.next_observations[rows[chosen]], ACHIEVED)
         achieved, desired = (task.read(steps.next_observations, key) for key in GOAL_KEYS)
         both = task.evaluate(np.concatenate((achieved, achieved)), np.concatenate((desired, later)))
         own, new = both.select(slice(steps.size)), both.select(slice(steps.size, None))
-        comparison = task.compare(steps, own)
-        fits = comparison.agrees & np.isfinite(new.rewards)
+        fits = task.compare(steps, own).agrees & np.isfinite(new.rewards)
         chosen, rewards, terminated = chosen[fits], drawn.rewards.copy(), drawn.terminated.copy()
         rewards[chosen] = new.rewards[fits].clip(-1.0, 1.0) if self._clips else new.rewards[fits]
         ending = min(self._ending, self._recorded_ending)
         ending *= 1 - np.sign(ending) * ROUNDING
         own_ends, new_ends = (each.ends | (each.rewards >= ending) for each in (own, new))
         terminated[chosen] = (new_ends | (steps.terminated & ~own_ends))[fits]
-        relabelled = drawn._replace(
+        return drawn._replace(
             observations=task.replace_goals(drawn.observations, chosen, later[fits]),
             next_observations=task.replace_goals(drawn.next_observations, chosen, later[fits]),
             rewards=rewards,
             terminated=terminated,
         )
-        return relabelled, comparison.differs

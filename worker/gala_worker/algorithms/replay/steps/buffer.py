@@ -27,8 +27,7 @@ class Steps(NamedTuple):
     """[N], those to learn from: after a callback and after clipping, and not normalised."""
     environment_rewards: npt.NDArray[np.float32]
     next_observations: npt.NDArray[Any]
-    """At a time limit the episode's last observation. Where it has `terminated`, that too in a run with hindsight.
-    The observation before stands in for one that is missing."""
+    """At the end of an episode its last observation. Without `has_next`, the row repeats `observations`."""
     terminated: npt.NDArray[np.bool_]
     simulators: npt.NDArray[np.int32]
     """[N], the learner's simulator, or agent of a game, that made the step."""
@@ -36,6 +35,8 @@ class Steps(NamedTuple):
     """[N], an id of the step's episode that no other episode in the run has; see `EpisodeCounter`."""
     positions: npt.NDArray[np.int32]
     """[N], the number of earlier steps in that episode."""
+    has_next: npt.NDArray[np.bool_]
+    """[N], false where the environment gave no usable next observation, or the run keeps no terminal ones."""
 
     @property
     def size(self) -> int:
@@ -111,14 +112,19 @@ class ReplayBuffer:
         return np.arange(start, stop) % self.capacity
 
     def sample(self, count: int, rng: np.random.Generator) -> Steps:
-        """Draw steps with replacement, each with a probability in inverse proportion to its simulator's `moves`."""
+        """Return a copy of the steps that `draw` chooses."""
+        assert self._steps is not None
+        return self._steps.select(self.draw(count, rng))
+
+    def draw(self, count: int, rng: np.random.Generator) -> npt.NDArray[np.int64]:
+        """Draw rows [N] of `steps` with replacement, each in inverse proportion to its simulator's `moves`."""
         assert self._steps is not None
         if not np.ptp(moves := self.moves):
-            return self._steps.select(rng.integers(len(self), size=count))
+            return rng.integers(len(self), size=count)
         moves = np.maximum(moves, moves.max() / MAX_WEIGHT)
         acceptance, found = moves.min() / moves, np.zeros(0, np.int64)
         while len(found) < count:  # rejection sampling
             drawn = rng.integers(len(self), size=int(1.2 * count * moves.mean() / moves.min()))
             kept = rng.random(len(drawn)) < acceptance[self._steps.simulators[drawn] % len(moves)]
             found = np.concatenate((found, drawn[kept]))
-        return self._steps.select(found[:count])
+        return found[:count]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from gala.formats.notices import Kind
-from gala_worker.algorithms.replay.parts import Record
+from gala_worker.algorithms.replay.storage.parts import Record
 from gala_worker.system.notices import notify
 from gala_worker.system.user_code.pickled_hashes import hash_bytes
 from gala_worker.system.user_code.source_hashes import SourceHashes

@@ -5,14 +5,17 @@ No learner can tell them from a real catastrophe, so the user is told.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import numpy as np
 import numpy.typing as npt
 
-from gala_worker.algorithms.replay.buffer import Steps
-from gala_worker.algorithms.replay.reward_sizes import PENALTY_GAP, USUAL_QUANTILE
-from gala_worker.algorithms.replay.rows import EpisodeCounter
+from gala.formats.notices import Kind
+from gala_worker.algorithms.replay.rewards.sizes import PENALTY_GAP, USUAL_QUANTILE
+from gala_worker.algorithms.replay.steps.buffer import Steps
+from gala_worker.algorithms.replay.steps.episodes import EpisodeCounter
+from gala_worker.system.notices import notify
 
 OUTLIER_RATIO: Final = 100.0
 """An outlier is over this many times the usual size."""
@@ -26,6 +29,41 @@ RECURRENCES: Final = 3
 """Outliers are a penalty if this many episodes have them at once, and at the same size within a factor of 2."""
 FEW_EPISODES: Final = 0.1
 MAX_NAMED: Final = 2
+REPORT_BLOCKS: Final = 16
+"""The blocks of minibatches from the first outlier to its notice. Meanwhile a divergence runs its course, and a penalty
+recurs."""
+
+
+class OutlierCheck:
+    """Gives one notice of the outliers among the rewards. It changes nothing."""
+
+    def __init__(self, limit: Callable[[npt.NDArray[np.float32]], npt.NDArray[np.float64]]) -> None:
+        """`limit` applies `rewardRange`."""
+        self._limit = limit
+        self._blocks_left = 0
+        """Those until the notice; 0 without outliers, and -1 once it has been given."""
+
+    def on_block(self, sources: Mapping[str, Steps], *, has_changed: bool, bound: float | None) -> None:
+        """Count a block. The steps are searched if their scale `has_changed`. `bound` is `RewardScale.clipped_at`."""
+        if self._blocks_left == 0 and has_changed and self._describe(sources):
+            self._blocks_left = REPORT_BLOCKS
+        if self._blocks_left <= 0:
+            return
+        self._blocks_left -= 1
+        if self._blocks_left == 0 and (found := self._describe(sources)):
+            self._blocks_left = -1
+            found += "" if bound is None else f"; they count as at most {bound:.3g} in size until they recur"
+            notify(
+                f"{found}. If they are real, nothing needs to change. If the simulation has diverged, resume with "
+                "spec.hyperparameters.rewardRange: {min: ..., max: ...} around the real rewards",
+                Kind.REWARD_OUTLIER,
+            )
+
+    def _describe(self, sources: Mapping[str, Steps]) -> str:
+        for name, steps in sources.items():
+            if found := describe_outliers(steps, self._limit(steps.rewards)):
+                return f"in {name}, {found}"
+        return ""
 
 
 def describe_outliers(steps: Steps, rewards: npt.NDArray[np.float64]) -> str:

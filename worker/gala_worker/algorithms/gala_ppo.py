@@ -1,4 +1,8 @@
-"""PPO on a rolling window: a learner makes optimiser steps between its environment steps, and gossips as often.
+"""GALA-PPO's main loop. On whole rollouts (`GalaPPO.learn`) it is
+
+    collect a rollout -> make PPO's epochs of optimiser steps on it -> exchange parameters
+
+On a rolling window (`RollingUpdate.update`), a learner makes optimiser steps between its environment steps:
 
     for each segment of a rollout:
         whenever simulators have answered:  act -> make the optimiser steps that are due -> exchange parameters
@@ -22,35 +26,34 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
 import numpy as np
 import torch
 from torch import Tensor
 
 from gala.spec import Hyperparameters
+from gala_worker.algorithms.base import PolicySetup, Setup
+from gala_worker.algorithms.on_policy import OnPolicyLearner
+from gala_worker.algorithms.optimizers import momentum
+from gala_worker.algorithms.optimizers.outer_momentum import OuterMomentum
+from gala_worker.algorithms.ring import Ring
 from gala_worker.algorithms.updates.a2c import Update, scheduled_learning_rate
 from gala_worker.algorithms.updates.centre import RunningCentre
 from gala_worker.algorithms.updates.credit import LONG_CREDIT, are_rewards_rare
 from gala_worker.algorithms.updates.ppo import ADAPTATION_FACTOR, PPO, UpdateState
+from gala_worker.algorithms.updates.rate_factor import MAX_RATE_FACTOR, adapt_rate_factor, choose_nominal_factor
 from gala_worker.algorithms.updates.sequences import draw_minibatches, mark_sequences
 from gala_worker.algorithms.updates.window import Contents, Window
+from gala_worker.checkpointing.state import Counters
 from gala_worker.environments.spaces.tensors import upload
 from gala_worker.rollout import Collector
 from gala_worker.system import time_shares
-from gala_worker.transport.stats import Mixing
 
-MIN_CONTRIBUTORS: Final = math.sqrt(2)
-"""The least `Ring.num_contributors` in a run of several learners, however slow. With whole rollouts, outer momentum
-multiplies two learners' displacements by this factor, and the window must not learn less than they do."""
 MIN_EXCHANGES: Final = 4
 """Offers per update that need not be affordable. With fewer, the window learns less than whole rollouts do."""
 EXCHANGES_PER_STEP: Final = 2
 """The most exchanges while each independent simulator makes one environment step. In simulation, more gained little."""
-MAX_RATE_FACTOR: Final = 8
-"""The largest nominal factor on the rate. In simulation, rings of 32 gained nothing from a larger one."""
-MAX_CORRECTED_FACTOR: Final = 2 * MAX_RATE_FACTOR
-"""The same with the correction for mixing, which undoes just under half of a large ring's displacement."""
 ADAPTATIONS_PER_UPDATE: Final = 2
 """An adaptive rate changes by at most `ADAPTATION_FACTOR` to this power in one update. The window's KL follows a new
 rate only within about an update, so faster changes would swing between the rate's bounds."""
@@ -62,57 +65,47 @@ NORM_UPDATES: Final = 20
 many updates. The clip would otherwise give all scenes one weight, whatever the size of their rewards."""
 
 
-class Ring(Protocol):
-    """The part of `algorithms.ring.Ring` that an update uses."""
+class GalaPPO(OnPolicyLearner[PPO]):
+    """A gossip actor-learner that trains with PPO, on whole rollouts or on a window as its mode says."""
 
-    @property
-    def num_contributors(self) -> float: ...
-    @property
-    def slowness(self) -> float: ...
-    @property
-    def retention(self) -> float: ...
-    @property
-    def is_complete(self) -> bool: ...
-    def find_progress(self, update_steps: int) -> float: ...
-    def add_steps(self, steps: int, update_steps: int | None, rate_factor: float) -> None: ...
-    def end_update(self) -> None: ...
-    def exchange(self, *, is_due: bool) -> Mixing | None: ...
+    def __init__(self, setup: Setup, acting: PolicySetup) -> None:
+        spec, flat, hyper = setup.plan.spec, setup.flat, setup.plan.spec.hyperparameters
+        ppo = PPO(acting.policy, flat, hyper, compute_type=acting.compute_type, seed=setup.me.seed)
+        # Outer momentum has not been measured on images.
+        is_unmeasured = hyper.momentum_weight is None and acting.policy.trunk.sees_images
+        ppo.momentum = OuterMomentum(flat.trainable) if momentum.is_enabled(spec) and not is_unmeasured else None
+        super().__init__(setup, acting, ppo)
+        self._rolling: RollingUpdate | None = None
+        """None unless the last update had the window."""
 
+    def learn(self, counters: Counters, *, measure: bool) -> Update:
+        ppo, ring, progress, batch = self._rule, self.ring, self.fraction_done(counters), self.mode.batch
+        if ppo.set_batch(batch, self._collector) or self.mode.update != "window":
+            self._rolling = None
+        if self.mode.update == "window":
+            self._rolling = self._rolling or RollingUpdate(ppo, ppo.hyperparameters, self._collector)
+            update = self._rolling.update(
+                ring,
+                progress,
+                independent=self.mode.stepping == "independent",
+                measure_update=measure,
+                is_outdated=lambda: self.mode.batch != batch,
+            )
+            return update or self.learn(counters, measure=measure)
 
-def choose_nominal_factor(contributors: float, mixes: float) -> float:
-    """Return the factor on the learning rate that a learner would need if mixing undid no displacement.
-
-    A ring moves by the mean of its n learners' displacements, and with the factor n by their sum. A slow learner
-    counts as a fraction in n. The factor is at most a learner's `mixes` in an update, which average its noise away.
-    """
-    return min(contributors, max(mixes, MIN_CONTRIBUTORS), MAX_RATE_FACTOR)
-
-
-def adapt_rate_factor(
-    factor: float, kl: float, limit: float, *, nominal: float, retention: float, slowness: float = 1.0
-) -> float:
-    """Return the factor on the learning rate for the next update, from the last one's `factor` and mean KL.
-
-        correction = 1 / clip(retention, nominal / MAX_CORRECTED_FACTOR, 1)
-        exempt     = min(correction, slowness)
-        change     = clip(exempt * sqrt(limit / kl), 1/2, 2)
-        result     = clip(factor * change, exempt, nominal * correction)
-
-    Mixing keeps only the share `retention` of the ring's displacement, so the aim is `nominal * correction`. The KL
-    grows with the square of the factor, so `change` steers it to at most `exempt ** 2 * limit`.
-
-    `slowness` is the ring's mean speed over this learner's, from 1 to 2; at 1, `exempt` is 1. A slow learner's KL comes
-    mostly from the other learners' displacements, which their corrections have enlarged. Lowering its own rate would
-    hardly lower that KL, and only give its data less influence on the model. `exempt` therefore raises its limit.
-    """
-    correction = 1 / min(1.0, max(retention, nominal / MAX_CORRECTED_FACTOR))
-    exempt = min(correction, slowness)
-    change = exempt * math.sqrt(limit / kl) if kl > 0 else 2.0 if kl == 0 else 0.5  # NaN lowers it
-    return max(exempt, min(factor * min(2.0, max(0.5, change)), nominal * correction))
+        if ppo.momentum is not None:
+            ppo.momentum.prepare(self.plan.spec, counters.updates)
+        rollout = self._collector.collect()
+        time_shares.switch(time_shares.LEARNING)
+        update = ppo.update(rollout, progress, measure_update=measure)
+        ring.add_steps(rollout.num_steps)
+        ring.end_update()
+        ring.exchange()
+        return update
 
 
 @dataclass(slots=True)
-class _Tally:
+class _Counts:
     """The counts of the update in progress. A row is one environment step of one simulator."""
 
     rows: int
@@ -153,7 +146,7 @@ class RollingUpdate:
         """The optimiser steps that the loaded views still get, spread over the rest of the present segment."""
         self._factor = self._nominal = float(MAX_RATE_FACTOR)
         """The factors on the learning rate. They are not stored, since they find their level within a few updates."""
-        self._tally = _Tally(self._size)
+        self._tally = _Counts(self._size)
         self._is_spoiled = False
         """Whether the window and the present segment are of no use: non-finite, or from parameters since replaced."""
 
@@ -183,7 +176,7 @@ class RollingUpdate:
         self._factor = min(self._factor, self._nominal * correction)
         if hyper.learning_rate_schedule != "adaptive":
             ppo.learning_rate *= self._factor
-        tally = self._tally = _Tally(max(0, self._tally.rows - self._size))
+        tally = self._tally = _Counts(max(0, self._tally.rows - self._size))
         while not (state.terms and (tally.rows >= self._size or ring.is_complete or self._has_failed(state))):
             if is_outdated():
                 break
@@ -193,7 +186,7 @@ class RollingUpdate:
             if not ring.is_complete:
                 self._descend(state, self._unearned_steps)  # a fast simulator may have ended the segment early
             self._centre.add_segment(segment.lengths, segment.ended)
-            self._judge_rewards()
+            self._judge_rewards(segment.rewards)
             self._load(self._window.append(segment, may_wait=not ring.is_complete), independent=independent)
         if not state.terms:
             return None
@@ -208,15 +201,15 @@ class RollingUpdate:
             self._factor, kl, limit, nominal=self._nominal, retention=ring.retention, slowness=ring.slowness
         )
         time_shares.switch(time_shares.OTHER)
-        collector.after_rollout()
+        collector.stepper.hooks.after_rollout()
         ring.end_update()
         return update
 
-    def _judge_rewards(self) -> None:
+    def _judge_rewards(self, latest: np.ndarray) -> None:
         """Tell the window for good if rewards are rare."""
         if (parts := self._rewards) is None:
             return
-        parts.append(self._collector.read_rewards())
+        parts.append(latest)
         if self._loaded is None or sum(map(len, parts)) >= self._ppo.horizon * self._num_rows:
             rewards, self._rewards = np.concatenate(parts), []
             if len(rewards) and are_rewards_rare(rewards, max(self._hyper.rollout_length, MIN_RARE_LENGTH)):

@@ -6,7 +6,7 @@
     record      JSON, the fields of `Record`
     checksum    CRC-32 of the record, and of the arrays in the order of `Steps`
 
-`FIRST_FORMAT` has `spaces` and `made` in place of the record, and neither `Steps.episodes` nor `Steps.positions`.
+`migrate` brings a part of an earlier format up to date.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ import safetensors.numpy
 
 from gala.errors import CheckpointError
 from gala.support import atomic
-from gala_worker.algorithms.replay.buffer import Steps
-from gala_worker.algorithms.replay.rows import EpisodeCounter
+from gala_worker.algorithms.replay.steps.buffer import Steps
+from gala_worker.algorithms.replay.steps.episodes import EpisodeCounter
 
-FORMAT: Final = "gala-replay/3"
-SECOND_FORMAT: Final = "gala-replay/2"
-FIRST_FORMAT: Final = "gala-replay/1"
+FORMAT: Final = "gala-replay/4"
+_ARRAYS: Final = {"gala-replay/1": 7, "gala-replay/2": 9, "gala-replay/3": 9, FORMAT: 10}
+"""By format, the number of the first fields of `Steps` that a part has."""
 
 
 class Record(NamedTuple):
@@ -72,49 +72,55 @@ def write_part(path: Path, part: Part) -> None:
 
 def read_record(path: Path) -> Record:
     """Read a part's record, without verifying it. Raises: CheckpointError."""
-    with _open(path) as (_, record):
-        return record
+    with _open(path) as (_, metadata):
+        return migrate(path.name, metadata, [])[0]
 
 
 def read_part(path: Path) -> Part:
     """Read and verify a part. Raises: CheckpointError if it is unreadable, damaged or of another format."""
-    with _open(path) as (file, record):
-        metadata = file.metadata()
-        is_first = metadata["format"] == FIRST_FORMAT
-        arrays = [file.get_tensor(name) for name in Steps._fields[: -2 if is_first else None]]
+    with _open(path) as (file, metadata):
+        arrays = [file.get_tensor(name) for name in Steps._fields[: _ARRAYS[metadata["format"]]]]
         if metadata["checksum"] != _compute_checksum(metadata.get("record", ""), arrays):
             raise ValueError("its checksum does not match")
-        return Part(Steps(*arrays, *_find_episodes(path.name, arrays) if is_first else ()), record)
+        record, arrays = migrate(path.name, metadata, arrays)
+        return Part(Steps(*arrays), record)
 
 
 @contextmanager
-def _open(path: Path) -> Iterator[tuple[Any, Record]]:
+def _open(path: Path) -> Iterator[tuple[Any, Mapping[str, str]]]:
     try:
         with safetensors.safe_open(path, "numpy") as file:
             metadata = file.metadata() or {}
-            if (found := metadata.get("format")) == FIRST_FORMAT:
-                yield file, Record(json.loads(metadata["spaces"]), int(metadata["made"]))
-            elif found in (SECOND_FORMAT, FORMAT):
-                yield file, Record(**json.loads(metadata["record"]))
-            else:
+            if (found := metadata.get("format")) not in _ARRAYS:
                 raise ValueError(f"its format is {found}, and this version reads up to {FORMAT}")
+            yield file, metadata
     except (OSError, ValueError, KeyError, TypeError, safetensors.SafetensorError) as error:
         raise CheckpointError(f"{path.name} cannot be read: {error}") from error
 
 
-def _find_episodes(name: str, arrays: list[npt.NDArray[Any]]) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
-    """Return the two arrays that the first format lacks.
+def migrate(name: str, metadata: Mapping[str, str], arrays: list[Any]) -> tuple[Record, list[Any]]:
+    """Return the record of the part with this file name, and its `arrays`, if any, with those that its format lacks.
 
-    A step continues its simulator's previous one in the part if it begins with that one's next observation.
+    Format 1 has no record and no episodes. A step continues its simulator's previous one in the part if it begins with
+    that one's next observation. Up to format 3, a next observation that equals the one before counts as missing.
     """
-    before, *_, after, terminated, simulators = arrays
-    order, index = simulators.argsort(kind="stable"), np.arange(len(simulators))
-    last, this = order[:-1], order[1:]
-    before, after = (each.reshape(len(each), -1).view(np.uint8) for each in (before, after))  # NaN equals NaN
-    is_linked = (after[last] == before[this]).all(1)
-    starts = np.append(True, ~is_linked | terminated[last] | (simulators[last] != simulators[this]))
-    positions, back = index - np.maximum.accumulate(index * starts), order.argsort()
-    return (EpisodeCounter.choose_first(name) + starts.cumsum() - 1)[back], positions.astype(np.int32)[back]
+    if metadata["format"] == "gala-replay/1":
+        record = Record(json.loads(metadata["spaces"]), int(metadata["made"]))
+    else:
+        record = Record(**json.loads(metadata["record"]))
+    if not arrays or metadata["format"] == FORMAT:
+        return record, arrays
+    before, after = (each.reshape(len(each), -1).view(np.uint8) for each in (arrays[0], arrays[4]))  # NaN equals NaN
+    if metadata["format"] == "gala-replay/1":
+        terminated, simulators = arrays[5:]
+        order, index = simulators.argsort(kind="stable"), np.arange(len(simulators))
+        last, this = order[:-1], order[1:]
+        is_linked = (after[last] == before[this]).all(1)
+        starts = np.append(True, ~is_linked | terminated[last] | (simulators[last] != simulators[this]))
+        positions, back = index - np.maximum.accumulate(index * starts), order.argsort()
+        episodes = EpisodeCounter.choose_first(name) + starts.cumsum() - 1
+        arrays = [*arrays, episodes[back], positions.astype(np.int32)[back]]
+    return record, [*arrays, (before != after).any(1)]
 
 
 def _compute_checksum(record: str, arrays: Iterable[npt.NDArray[Any]]) -> str:

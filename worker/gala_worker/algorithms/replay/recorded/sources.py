@@ -18,13 +18,14 @@ from gala.formats.notices import Kind
 from gala.spec import Environment
 from gala.support import safe_json
 from gala_worker.algorithms.base import PolicySetup
-from gala_worker.algorithms.replay import parts, rows, stale_steps
-from gala_worker.algorithms.replay.buffer import ReplayBuffer, Steps
-from gala_worker.algorithms.replay.minari_steps import MinariSteps
+from gala_worker.algorithms.replay.recorded.minari_steps import MinariSteps
+from gala_worker.algorithms.replay.steps.buffer import ReplayBuffer, Steps
+from gala_worker.algorithms.replay.steps.reader import drop_non_finite
+from gala_worker.algorithms.replay.steps.spaces import OtherSpacesError, check_spaces, describe_spaces
+from gala_worker.algorithms.replay.storage import parts, stale_steps
 from gala_worker.environments import Simulators
 from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.divergence import GROUPS, DivergenceFilter
-from gala_worker.model.policy import SoftActorCritic
 from gala_worker.system.notices import notify
 
 log = logging.getLogger(__name__)
@@ -70,10 +71,8 @@ class RunSteps:
     def __iter__(self) -> Iterator[Steps]:
         """Yield each intact part's steps. Raises: OtherSpacesError, StorageError."""
         policy, sources, spec = self._acting.policy, self._acting.sources, self._acting.spec
-        assert isinstance(policy, SoftActorCritic)
         assert sources is not None
-        assert spec is not None
-        spaces = rows.describe_spaces(policy, self._acting.observation_space)
+        spaces = describe_spaces(policy, self._acting.observation_space)
         stale = stale_steps.StaleSteps(sources, spec.hyperparameters.drop_stale_steps, is_recorded=True)
         for path in self._parts:
             try:
@@ -81,7 +80,7 @@ class RunSteps:
             except CheckpointError as error:
                 notify(f"{self._subject} has lost steps: {error}", Kind.EXPERIENCE_LOST, topic=self._subject)
                 continue
-            rows.check_spaces(part.record.spaces, spaces)
+            check_spaces(part.record.spaces, spaces)
             if not stale.leaves_out(part.steps.size, part.record, task=part.record.task):
                 yield part.steps
         if stale.steps == self.size:
@@ -102,7 +101,7 @@ def load_recorded(
     *,
     clips: bool,
     has_trained: bool,
-    reserve: Callable[[int], None],
+    keeps_terminal: bool,
     on_work: Callable[[], None],
 ) -> Steps | None:
     """Return the finite steps of all sources, or None. Their observations begin a new policy's statistics.
@@ -110,16 +109,16 @@ def load_recorded(
     Args:
         clips: whether the run clips its rewards.
         has_trained: the run has steps. A source that cannot be read then costs only a notice.
-        reserve: called with the number of steps before they are read. It may raise.
+        keeps_terminal: see `StepReader`.
     Raises:
-        UsageError: a source has other spaces, or cannot be read.
+        UsageError: a source has other spaces, cannot be read, or cannot fit into the memory.
         StorageError: a storage does not answer.
     """
     spec, policy = acting.spec, acting.policy
-    assert spec is not None
-    assert isinstance(policy, SoftActorCritic)
+    if not spec.experience:
+        return None
     sources: dict[str, RunSteps | MinariSteps] = {}
-    for index, source in enumerate(spec.experience or ()):
+    for index, source in enumerate(spec.experience):
         subject = f"{FIELD}[{index}]: {source.run or source.minari}"
         with _explain_errors(subject, has_trained):
             if source.run is not None:
@@ -127,9 +126,8 @@ def load_recorded(
             elif source.minari is not None:
                 if (adapter := getattr(simulators, "adapter", None)) is None:
                     raise UsageError("cannot be converted to Atari's preprocessed frames; give an earlier run instead")
-                has_goals = bool(spec.hyperparameters.hindsight)
-                sources[subject] = MinariSteps(source.minari, subject, adapter, policy, keeps_terminal=has_goals)
-    reserve(size := sum(each.size for each in sources.values()))
+                sources[subject] = MinariSteps(source.minari, subject, adapter, policy, keeps_terminal=keeps_terminal)
+    acting.reserve_steps(size := sum(each.size for each in sources.values()))
     buffer = ReplayBuffer(size, size, 1)
     for subject, opened in sources.items():
         with _explain_errors(subject, has_trained):
@@ -139,7 +137,7 @@ def load_recorded(
                 if not read and spec.hyperparameters.drop_stale_steps is not False:  # after the check of the spaces
                     _check_environment(opened.compare(spec.environment))
                 rewards = np.clip(steps.environment_rewards, -1.0, 1.0) if clips else steps.environment_rewards
-                buffer.add(rows.drop_non_finite(steps._replace(rewards=rewards), policy))
+                buffer.add(drop_non_finite(steps._replace(rewards=rewards), policy)[0])
                 read += steps.size
             if not (kept := buffer.added - before):
                 raise UsageError("has no usable steps; remove it")
@@ -163,7 +161,7 @@ def _explain_errors(subject: str, has_trained: bool) -> Iterator[None]:
     """Put `subject` before a source's error, or give a notice instead if that would end a run that has trained."""
     try:
         yield
-    except rows.OtherSpacesError as error:
+    except OtherSpacesError as error:
         raise UsageError(f"{subject} {error}; remove it, or use the settings that it was recorded with") from error
     except (UsageError, storage.StorageError) as error:
         is_of_storage = isinstance(error, storage.StorageError | storage.StorageRefusedError)

@@ -1,0 +1,58 @@
+"""What GALA-A2C and GALA-PPO share: they learn from rollouts, and store their mode, their scales and a momentum."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from typing import Generic, TypeVar
+
+import torch
+from torch import Tensor
+
+from gala.spec.mode import Marks
+from gala_worker.algorithms.base import PolicySetup, Setup
+from gala_worker.algorithms.gossiping import GossipAlgorithm
+from gala_worker.algorithms.updates.a2c import A2C
+from gala_worker.algorithms.updates.ppo import PPO
+from gala_worker.checkpointing.checkpoint import INDEPENDENT_SIMULATORS, ROLLING_WINDOW
+from gala_worker.checkpointing.state import Counters
+from gala_worker.rollout import Stepper
+
+log = logging.getLogger(__name__)
+
+_Rule = TypeVar("_Rule", bound=A2C | PPO)
+
+
+class OnPolicyLearner(GossipAlgorithm, Generic[_Rule]):
+    """A gossip actor-learner whose update rule takes rollouts. Subclasses implement `learn`."""
+
+    def __init__(self, setup: Setup, acting: PolicySetup, rule: _Rule) -> None:
+        super().__init__(setup)
+        self._spec, self._rule = acting.spec, rule
+
+    def begin(self, stepper: Stepper | None, counters: Counters) -> None:
+        self._collector = self.make_collector(stepper, self._spec, counters)
+        super().begin(stepper, counters)
+
+    @property
+    def optimizer_state(self) -> Mapping[str, Tensor]:
+        return self._rule.optimizer.state
+
+    def checkpoint_tensors(self) -> Mapping[str, Tensor]:
+        marks = self.decision.marks
+        added = None if marks.window else self._rule.momentum
+        named = {ROLLING_WINDOW: marks.window, INDEPENDENT_SIMULATORS: marks.independent}
+        tensors = {name: torch.tensor(True) for name, is_set in named.items() if is_set}
+        tensors |= self._rule.scales.checkpoint_tensors()
+        return {**self.optimizer_state, **tensors, **({} if added is None else added.checkpoint_tensors())}
+
+    def resume(self, tensors: Mapping[str, Tensor]) -> None:
+        """Keep the mode and the momentum that the run began with, unless its spec sets them."""
+        self.decide_mode(Marks(window=ROLLING_WINDOW in tensors, independent=INDEPENDENT_SIMULATORS in tensors))
+        self._rule.scales.resume(tensors)
+        added = self._rule.momentum
+        if added is None or added.resume(tensors) or ROLLING_WINDOW in tensors:  # momentum may replace the window
+            return
+        if self.plan.spec.hyperparameters.momentum_weight is None:
+            log.info("this run began without momentum and continues so; hyperparameters.momentumWeight adds it")
+            self._rule.momentum = None

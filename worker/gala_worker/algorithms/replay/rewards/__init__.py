@@ -1,0 +1,1 @@
+"""The scale of a buffer's rewards, and the notice of those that outweigh all others."""

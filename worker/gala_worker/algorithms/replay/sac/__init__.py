@@ -1,0 +1,1 @@
+"""Soft actor-critic as an `UpdateRule`: `rule` prepares the minibatches, and `step` learns from one."""

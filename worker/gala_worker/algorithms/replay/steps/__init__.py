@@ -1,0 +1,1 @@
+"""The steps of a replay buffer: their arrays, their spaces, and how the simulators' transitions become them."""
