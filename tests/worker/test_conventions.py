@@ -59,7 +59,7 @@ def test_a_run_keeps_its_pretrained_models_conventions_after_the_file_is_replace
         return plan_file.PlanFile(mount / "plan.json", 0, output_dir=output).plan
 
     save(model, make_flat(), version=1)
-    assert "action masks" in plan_file.describe_conventions(open_run("a"))
+    assert open_run("a").spec.environment.conventions == 1
     save(model, make_flat(), version=2)
     assert open_run("a").spec.environment.conventions == 1
     assert open_run("a later run on the same volume").spec.environment.conventions == 2

@@ -89,7 +89,7 @@ def run(tmp_path_factory):
 
 def test_the_records_and_the_final_model_have_their_formats(run):
     first, *_, last = read_records(run)
-    assert (first["gradientSteps"], "valueLoss" in first, first["format"], last["format"]) == (0, False, 13, 13)
+    assert (first["gradientSteps"], "valueLoss" in first, "latestReturn" in last) == (0, False, True)
     assert read_metadata(run / "final/model.safetensors")["format"] == "gala-model/8"
     assert json.loads((run / "final/card.json").read_text())["evaluation"]["sampled"]["meanReturn"] > 0
 

@@ -205,16 +205,6 @@ class PlanFile:
         return self.plan
 
 
-def describe_conventions(plan: RunPlan) -> str:
-    """Return a notice if the run has older conventions than a new run would; else the empty string."""
-    if plan.spec.environment.conventions >= conventions.CURRENT or plan.spec.policy.pretrained is None:
-        return ""
-    return (
-        "spec.policy.pretrained: an older GALA trained this model, so the run keeps its network and action scaling and"
-        " ignores action masks; train without pretrained to change that"
-    )
-
-
 def _record(plan: RunPlan, learner_dir: Path) -> None:
     """Record the run's conventions in the learner's folder, since they are not the launcher's."""
     environment = plan.spec.environment

@@ -233,8 +233,7 @@ def _compute_learner_facts(
 ) -> LearnerFacts:
     last = learner.last
     mixes, skips = get_number(last, "gossip", "mixes"), get_number(last, "gossip", "skips")
-    key = worker_status.LATEST_RETURN if worker_status.LATEST_RETURN in last else worker_status.MEAN_RETURN
-    recent = [get_number(record, key) for record in learner.train[-RECENT_RECORDS:]]
+    recent = [get_number(record, worker_status.LATEST_RETURN) for record in learner.train[-RECENT_RECORDS:]]
     return LearnerFacts(
         rank=learner.rank,
         role=run.role(learner.rank),

@@ -11,10 +11,11 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
+from gala.formats.metric_records import RECENT_RETURN
 from gala.formats.worker_status import LATEST_RETURN
 from gala.report.read import RECENT_GAPS, LearnerRecords, Record, get_number
 
-RETURN: Final = "recentReturn"
+RETURN: Final = RECENT_RETURN
 STEPS: Final = "globalSteps"
 SECONDS: Final = "wallSeconds"
 MAX_POINTS: Final = 600
@@ -63,19 +64,13 @@ class Series(NamedTuple):
 
 
 def get_recent_return(record: Record) -> float:
-    """Return the mean return of the learner's share of the run's recent training episodes; NaN if there is none.
-
-    Older runs lack `recentReturn`; the learner's own last 100 episodes are used instead. Such curves are smoother and
-    lag more, the more learners the run has.
-    """
-    value = get_number(record, RETURN)
-    return get_number(record, "meanReturn") if math.isnan(value) else value
+    """Return the mean return of the learner's share of the run's recent training episodes; NaN if there is none."""
+    return get_number(record, RETURN)
 
 
 def get_latest_return(record: Record) -> float:
-    """Return the training return that a run shows, which lags less. Older runs have only `get_recent_return`."""
-    value = get_number(record, LATEST_RETURN)
-    return get_recent_return(record) if math.isnan(value) else value
+    """Return the training return that a run shows, which lags less."""
+    return get_number(record, LATEST_RETURN)
 
 
 def list_metrics(learners: Iterable[LearnerRecords]) -> dict[str, str]:
@@ -171,5 +166,4 @@ def _find_interval(places: Sequence[float]) -> float:
 
 def _make_reader(metric: str) -> Callable[[Record], float]:
     path = metric.split(".", 1)
-    returns = {RETURN: get_recent_return, LATEST_RETURN: get_latest_return}
-    return returns.get(metric, lambda record: get_number(record, *path))
+    return lambda record: get_number(record, *path)

@@ -18,6 +18,7 @@ import yaml
 from gala import names
 from gala.algorithms import ALGORITHMS, GALA_A2C, UNKNOWN
 from gala.errors import UsageError, translate_read_errors
+from gala.formats import metric_records
 from gala.report import thinning
 from gala.support import safe_json
 from gala.support.safe_json import items, json_file, json_object, mapping, text
@@ -273,7 +274,7 @@ def _collect(rank: int, parsed: Iterable[Record | None], stride: int = 1) -> Lea
             kinds[text(record, "kind")].append(record)
     return LearnerRecords(
         rank=rank,
-        train=tuple(kinds["train"]),
+        train=tuple(map(metric_records.migrate, kinds["train"])),
         evaluations=tuple(_drop_superseded(kinds["evaluation"])),
         events=tuple(kinds["event"]),
         unreadable_lines=len(lines) - len(records),

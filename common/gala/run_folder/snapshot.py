@@ -130,7 +130,7 @@ def _build_row(run: Run, learner: LearnerRecords, run_state: str, events: list[R
     known: dict[str, Any] = {"state": state, "detail": detail, "restarts": facts.count_restarts(run, learner)}
     if not learner.train:
         return LearnerRow(rank=learner.rank, **known)
-    shown = {**learner.last, MEAN_RETURN: learner.last.get(LATEST_RETURN, learner.last.get(MEAN_RETURN))}
+    shown = {**learner.last, MEAN_RETURN: learner.last.get(LATEST_RETURN)}
     return LearnerRow.from_status(WorkerStatus.read(shown), rank=learner.rank, **known)
 
 

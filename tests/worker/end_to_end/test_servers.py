@@ -42,7 +42,7 @@ def test_a_run_waits_for_its_servers_survives_their_crashes_and_evaluates_on_its
     assert (crashed <= 1, greedy["returns"].count(LENGTH)) == (True, 8 - crashed)
     assert [world.most_clients for world in worlds] == [1, 1, 1]
     restart = run.events(0, "simulator-restart")[0]
-    assert (restart["format"], restart["simulators"], restart["failure"]) == (8, [1], "outage")
+    assert (restart["simulators"], restart["failure"]) == ([1], "outage")
     assert len(run.events(0, "started")) == 1
     assert {"SimulatorRaised", "SimulatorsShareServer"} & {*run.card()["noticeKinds"]} == {"SimulatorRaised"}
 

@@ -180,7 +180,7 @@ def test_a_periodic_evaluation_runs_in_another_process_that_ends_with_the_traini
     harness.write_plan(learners=1, environment=environment("SharedClock", pid_file=str(pids)), evaluation=evaluation)
     assert harness.run(wait_for_scores)
     record = harness.records("evaluation")[0]
-    assert (record["returns"], record["successRate"], record["format"]) == ([5.0, 5.0], 0.5, 2)
+    assert (record["returns"], record["successRate"]) == ([5.0, 5.0], 0.5)
     learner, evaluator = map(int, pids.read_text().split())
     assert learner == os.getpid()
     assert not Path(f"/proc/{evaluator}").exists()

@@ -24,6 +24,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tensorboard.backend.event_processing.event_file_loader import EventFileLoader
 from tensorboard.summary.writer.record_writer import RecordWriter
 
+from gala.formats import metric_records
 from gala_worker.evaluation.results.result import EvaluationResult
 from gala_worker.observability import metrics
 from gala_worker.observability.metrics import JsonLines, MetricsWriter
@@ -88,7 +89,7 @@ def test_every_record_is_one_stamped_line_in_order(tmp_path: Path, make_writer) 
     writer.evaluation(RESULT.document(), global_steps=6400)
     writer.close()
     started, train, evaluation = lines(tmp_path)
-    stamp = {"time": 1_700_000_000.0, "wallSeconds": 12.5, "rank": 2, "incarnation": 5}
+    stamp = {"format": metric_records.FORMAT, "time": 1_700_000_000.0, "wallSeconds": 12.5, "rank": 2, "incarnation": 5}
     assert started == {"kind": "event", "event": "started", "device": "cpu", **stamp}
     assert train == {"kind": "train", **stamp, **TRAIN}
     assert evaluation == {

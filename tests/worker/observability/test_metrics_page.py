@@ -10,7 +10,7 @@ import pytest
 import torch
 
 import gala_worker
-from gala.formats import host_records, worker_status
+from gala.formats import host_records, metric_records, worker_status
 from gala.formats.notices import KINDS
 from gala.plan import Address, plan
 from gala.spec import parse
@@ -21,7 +21,7 @@ from gala_worker.evaluation.results.result import EvaluationResult
 from gala_worker.learner.worker import Worker
 from gala_worker.observability import prometheus, servers, tensorboard
 from gala_worker.observability.episode_summaries import summarise_info
-from gala_worker.observability.metrics import CORRECTION_EVENT, PPO_KEYS, RESTART_EVENT
+from gala_worker.observability.metrics import CORRECTION_EVENT, RESTART_EVENT
 from gala_worker.system.config import WorkerConfig
 from gala_worker.transport.stats import EdgeStats
 from ports import free_ports
@@ -73,21 +73,22 @@ def test_record_keys_are_documented(learner):
     common = documented("Keys of every record")
     optional = {*INFO, worker_status.GPU_UTILIZATION, *CustomUpdate({}, None).record()}
     optional |= {"gradientSteps", "bufferSteps", "temperature", "lostSteps", "repeatedSteps"}
-    assert common | documented("Train records") == {*train, *optional, *PPO_KEYS, "simulatorFailures", "discardedSteps"}
+    of_ppo = {"approxKl", "updateKl", "clipFraction", "explainedVariance", "actionStd"}
+    assert common | documented("Train records") == {*train, *optional, *of_ppo, "simulatorFailures", "discardedSteps"}
     assert documented("Time shares") == set(train[worker_status.TIME_SHARES])
     assert documented("The gossip object") == set(train["gossip"])
     assert documented("The edge objects") == {field.name for field in fields(EdgeStats)}
     assert documented("Evaluation records") == {"globalSteps", *EVALUATION}
 
 
-def test_time_shares_are_measured_and_give_a_record_format_3(learner):
+def test_time_shares_are_measured_and_every_record_has_todays_format(learner):
     records, status = learner
     train = [record for record in records if record["kind"] == "train"][-1]
     shares = worker_status.TimeShares.read(train["timeShares"])
     assert min(shares.simulators, shares.acting, shares.learning) > 0
     assert sum(shares) <= 1.002  # each is rounded
     assert (worker_status.WorkerStatus.read(status).time_shares, status["gpuUtilization"]) == (shares, None)
-    assert [record["format"] for record in records if record["kind"] == "train"][-2:] == [13, 13]  # `latestReturn`
+    assert {record["format"] for record in records} == {metric_records.FORMAT}
 
 
 def test_status_keys_are_documented(learner):

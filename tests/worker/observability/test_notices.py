@@ -28,7 +28,7 @@ def test_the_network_is_logged_and_published_at_the_start(harness, caplog):
     assert line.startswith("mlp")
     assert f"{len(harness.worker.learner._agent.flat.trainable):,} parameters" in line
     assert line in caplog.text
-    assert [event["format"] for event in harness.events() if event["event"] == "network"] == [2]
+    assert [event["event"] for event in harness.events()].count("network") == 1
 
 
 @pytest.mark.parametrize(("source", "level", "lines"), [("", "INFO", 1), ("mine", "INFO", 3), ("mine", "ERROR", 0)])
@@ -60,7 +60,7 @@ def test_the_first_notice_of_a_kind_is_in_the_status_and_the_metrics(harness):
     status = harness.worker.learner.monitor.status()
     assert (status["notices"], status["noticeKinds"]) == (["update 1"], ["SlowLink"])
     assert read_notices(harness.learner() / "metrics.jsonl") == [("SlowLink", "update 1")]
-    assert [event["format"] for event in harness.events() if event["event"] == "notice"] == [5]
+    assert ["noticeKind" in event for event in harness.events() if event["event"] == "notice"] == [True]
 
 
 def test_a_fall_back_to_an_older_checkpoint_is_a_notice(harness):
@@ -81,7 +81,7 @@ def test_episodes_are_published_with_their_steps_successes_and_info(harness, mon
     assert status["recentReturns"] == [[10, 1.0], [20, 3.0], [30, 5.0]]
     for each in (status, record):
         assert (each["successRate"], each["info"]) == (0.5, {"distance": 3.0})
-    assert record["format"] == 13  # it has the latest return too
+    assert "latestReturn" in record
     assert (
         b'gala_info_mean{key="distance",rank="0",run="led"} 3.0' in harness.worker.learner.monitor.metrics.exposition()
     )

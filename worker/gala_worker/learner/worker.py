@@ -24,6 +24,7 @@ import torch
 
 from gala import names
 from gala.errors import RunError, describe_exception
+from gala.formats import metric_records
 from gala.formats.complaints import CHECKPOINT_FAILED
 from gala.placement import pods
 from gala.plan import RunPlan
@@ -39,7 +40,7 @@ from gala_worker.environments.creation.registry import count_within_pod
 from gala_worker.environments.factory import is_native_atari
 from gala_worker.learner.long_calls import LongCalls
 from gala_worker.learner.loop import Learner
-from gala_worker.observability.metrics import EXTENDED_FORMAT, MetricsWriter
+from gala_worker.observability.metrics import MetricsWriter
 from gala_worker.plan_file import PlanFile
 from gala_worker.results.hold import Hold
 from gala_worker.rollout import RolloutInterrupted
@@ -208,7 +209,7 @@ class Worker:
         """Close the simulators, with a mark that a death meanwhile is no failure; see `gala.processes.closing`."""
         config, mark = self._config, self._config.learner_dir / f"{marks.PREFIX}{os.getpid()}"
         record = {"kind": "event", "time": time.time(), "wallSeconds": learner.monitor.wall_seconds()}
-        record |= {"rank": config.rank, "incarnation": config.incarnation, "format": EXTENDED_FORMAT}
+        record |= {"rank": config.rank, "incarnation": config.incarnation, "format": metric_records.FORMAT}
         with ExitStack() as marked:
             marked.callback(self._clear_marks)
             with suppress(OSError):

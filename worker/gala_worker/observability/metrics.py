@@ -27,11 +27,10 @@ import numpy as np
 import torch
 
 from gala import names
-from gala.formats import host_records, simulator_restarts, worker_status
+from gala.formats import metric_records
 from gala.formats.complaints import CONTINUES
 from gala.formats.notices import EVENT_KIND, Kind, Notice, read_event
 from gala.support import safe_json
-from gala_worker.observability import servers
 from gala_worker.observability.prometheus import LatestValues
 from gala_worker.observability.tensorboard import EventFile
 
@@ -41,38 +40,8 @@ MAX_QUEUED: Final = 4096
 """The queue's capacity: hours of a stalled disk at one record every five seconds."""
 MAX_PARTIAL_LINE: Final = 2**20
 """The number of bytes at the end of the file that are searched for the last newline. Lines are far shorter."""
-EXTENDED_FORMAT: Final = 2
-"""The `format` of a record that has one of `EXTENDED_KEYS` or is one of `EXTENDED_EVENTS`. Others have no `format`."""
-EXTENDED_KEYS: Final = frozenset({worker_status.SUCCESS_RATE, worker_status.INFO, "failedEpisodes", "cutEpisodes"})
-EXTENDED_EVENTS: Final = ("network", "notice")
-USAGE_FORMAT: Final = 3
-"""The `format` of a record that has one of `USAGE_KEYS`. It may also have those of format 2."""
-USAGE_KEYS: Final = frozenset({worker_status.TIME_SHARES, worker_status.GPU_UTILIZATION})
-PPO_FORMAT: Final = 4
-"""The `format` of a record that has one of `PPO_KEYS`. It may also have those of formats 2 and 3."""
-PPO_KEYS: Final = frozenset({"approxKl", "updateKl", "clipFraction", "explainedVariance", "actionStd"})
-NOTICE_KIND_FORMAT: Final = 5
-"""The `format` of a `notice` event that has a kind."""
-LAST_EPISODES_FORMAT: Final = 6
-"""The `format` of a record that has `lastEpisodes`. It may also have the keys of formats 2 to 4."""
 RESTART_EVENT: Final = "simulator-restart"
-FAILURES_FORMAT: Final = 8
-"""The `format` of that event, of `server` events, and of a record that has `interruptedEpisodes`."""
-DISCARDED_FORMAT: Final = 9
-"""The `format` of a record that has `discardedSteps`."""
-REPLAY_FORMAT: Final = 10
-"""The `format` of a record of GALA-SAC, which has `gradientSteps`, `bufferSteps` and, once it learns, `temperature`."""
-HOST_FORMAT: Final = 11
-"""The `format` of a `host` event."""
-LOST_FORMAT: Final = 12
-"""The `format` of a record of GALA-SAC that has `lostSteps` and `repeatedSteps`."""
-LATEST_FORMAT: Final = 13
-"""The `format` of a record that has `latestReturn`. It may also have the keys of all earlier formats."""
-CRASHED_FORMAT: Final = 14
-"""The `format` of a record that has `logOdds` or `crashedEpisodes`, and perhaps the keys of all earlier formats."""
 CORRECTION_EVENT: Final = "correction"
-CORRECTION_FORMAT: Final = 15
-"""The `format` of that event."""
 
 
 class MetricsWriter:
@@ -172,33 +141,8 @@ class MetricsWriter:
             "wallSeconds": self._wall_seconds(),
             **self._stamp,
             **record,
+            "format": metric_records.FORMAT,
         }
-        if EVENT_KIND in record:
-            stamped["format"] = NOTICE_KIND_FORMAT
-        elif simulator_restarts.KEY in record or "crashedEpisodes" in record:
-            stamped["format"] = CRASHED_FORMAT
-        elif worker_status.LATEST_RETURN in record:
-            stamped["format"] = LATEST_FORMAT
-        elif worker_status.LOST_STEPS in record:
-            stamped["format"] = LOST_FORMAT
-        elif "gradientSteps" in record:
-            stamped["format"] = REPLAY_FORMAT
-        elif record.get("event") == host_records.KEY:
-            stamped["format"] = HOST_FORMAT
-        elif record.get("event") == CORRECTION_EVENT:
-            stamped["format"] = CORRECTION_FORMAT
-        elif worker_status.DISCARDED_STEPS in record:
-            stamped["format"] = DISCARDED_FORMAT
-        elif record.get("event") in (RESTART_EVENT, servers.EVENT) or "interruptedEpisodes" in record:
-            stamped["format"] = FAILURES_FORMAT
-        elif "lastEpisodes" in record:
-            stamped["format"] = LAST_EPISODES_FORMAT
-        elif not PPO_KEYS.isdisjoint(record):
-            stamped["format"] = PPO_FORMAT
-        elif not USAGE_KEYS.isdisjoint(record):
-            stamped["format"] = USAGE_FORMAT
-        elif record.get("event") in EXTENDED_EVENTS or not EXTENDED_KEYS.isdisjoint(record):
-            stamped["format"] = EXTENDED_FORMAT
         self._latest.update(stamped)
         try:
             self._queue.put_nowait(stamped)

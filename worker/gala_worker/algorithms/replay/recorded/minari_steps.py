@@ -141,7 +141,7 @@ class MinariSteps:
         parts = list_parts(self._adapter.ordered_action_space)
         columns = [np.reshape(reduce(operator.getitem, keys, recorded), (size, -1)) for keys, _ in parts]
         actions = np.concatenate(columns, 1, dtype=np.float32).reshape(size, *space.shape)
-        middle, scale = compute_action_scaling(space.low, space.high, conventions=1)
+        middle, scale = compute_action_scaling(space.low, space.high)
         scaled = np.where(np.isfinite(actions), (actions - middle) / np.where(scale > 0, scale, 1), np.nan)
         if (np.abs(scaled) > 1.001).any():
             notify(

@@ -1,0 +1,19 @@
+"""The format of the records in a learner's metrics.jsonl. docs/reference/metrics.md describes their keys."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from gala.formats.worker_status import LATEST_RETURN, MEAN_RETURN
+
+FORMAT: Final = 15
+RECENT_RETURN: Final = "recentReturn"
+
+
+def migrate(record: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return a train record of any release with today's returns. A missing one is the next that lags more."""
+    for key, slower in ((RECENT_RETURN, MEAN_RETURN), (LATEST_RETURN, RECENT_RETURN)):
+        if record.get(key) is None and record.get(slower) is not None:
+            record = {**record, key: record[slower]}
+    return record
