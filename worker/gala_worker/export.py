@@ -40,7 +40,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return run_command(lambda: _export(options.run.absolute(), options.file, **flags))
 
 
-def _export(run_dir: Path, file: Path, *, best: bool, trained: bool, per_key: bool) -> None:
+def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool, trained: bool = False) -> None:
     with exit_on_ctrl_c():
         from gala_worker.environments.creation.control.correction import restore_spaces
         from gala_worker.environments.spaces.layout import reorder

@@ -7,6 +7,7 @@ import gymnasium
 import numpy as np
 
 STEP_SECONDS = float(os.environ.get("STEP_SECONDS", "0.02"))
+OPENING = 0.5
 
 
 class Dial(gymnasium.Env):
@@ -24,3 +25,17 @@ class Dial(gymnasium.Env):
         time.sleep(STEP_SECONDS)
         self.steps += 1
         return self.np_random.random(2, np.float32), float(action[0]), False, self.steps == 8, {}
+
+
+class Valve(Dial):
+    """`hold` is its best policy. In the learner DEAD_RANK, the second sensor fails at the third step."""
+
+    def step(self, action):
+        observation, _, *rest = super().step(action)
+        if self.steps == 3 and os.environ.get("DEAD_RANK", "") == os.environ.get("GALA_RANK"):
+            observation[1] = np.nan
+        return observation, -abs(float(action[0]) - OPENING), *rest
+
+
+def hold(observation):
+    return [OPENING]
