@@ -96,7 +96,7 @@ def record():
         ("0.9 * x", "0.7 * x", "mill_parts.filters.smooth"),
         ("return 11", "return 12", "mill_parts.late.offset"),
         ("limit as cap", "unused as cap", "mill.cap"),
-        ("0.25 0.5", "0.5 0.25", "the value of mill.WEIGHTS"),
+        ("0.25 0.5", "0.5 0.25", "mill.WEIGHTS"),
     ],
 )
 def test_a_change_is_named(install, old, new, named):

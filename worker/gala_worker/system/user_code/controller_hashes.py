@@ -30,6 +30,7 @@ from gala_worker.system.user_code.source_hashes import is_installed
 
 TOLERANCE: Final = 1e-6
 """A gain that is computed at the import has other rounding errors on another machine."""
+_VALUE: Final = "the value of "
 
 
 def identify_controller(controller: Controller) -> dict[str, str | float]:
@@ -53,7 +54,8 @@ def identify_controller(controller: Controller) -> dict[str, str | float]:
 def describe_change(trained: Mapping[str, Any], controller: Controller) -> str:
     """Return a warning if `controller` is not that of an earlier `identify_controller`; else ""."""
     now = identify_controller(controller) if trained else {}
-    if not (changed := sorted(name for name in now.keys() & trained.keys() if not _is_same(now[name], trained[name]))):
+    differing = (name for name in now.keys() & trained.keys() if not _is_same(now[name], trained[name]))
+    if not (changed := sorted({name.removeprefix(_VALUE) for name in differing})):
         return ""
     return (
         f"the controller {now['its id']} is not the one that the correction was trained on, so the actions and the "
@@ -91,10 +93,10 @@ def _follow(dotted: str, own_package: str, found: dict[str, str | float]) -> Ite
                 yield from [origins[head] + dot + tail] if head in origins else []
     if definitions:
         found[name := ".".join([module, *rest[:1]])] = hash_bytes(repr(definitions).encode())
-    loaded = getattr(sys.modules.get(module), "__dict__", {})
-    if definitions and rest and rest[0] in loaded and _is_constant(rest[0], tree):
-        numbers = np.arcsinh(np.nan_to_num(np.concatenate([[], *_list_numbers(loaded[rest[0]])])))
-        found[f"the value of {name}"] = float(numbers @ np.sqrt(np.arange(2, 2 + len(numbers))))
+        arrays = [*_list_numbers(getattr(sys.modules.get(module), "__dict__", {}).get(rest[0]))] if rest else []
+        if arrays and _is_constant(rest[0], tree):
+            numbers = np.arcsinh(np.nan_to_num(np.concatenate(arrays)))
+            found[_VALUE + name] = float(numbers @ np.sqrt(np.arange(2, 2 + len(numbers))))
 
 
 def _parse(file: Path) -> ast.Module:
