@@ -11,6 +11,7 @@ import importlib
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from gala.api.evaluating import evaluate
     from gala.api.loading import Model, load
     from gala.api.runs import TrainingRun
     from gala.api.submitting import ClusterRun, submit
@@ -19,13 +20,14 @@ if TYPE_CHECKING:
 
     __version__: str
 
-__all__ = ["ClusterRun", "GalaError", "Model", "TrainingRun", "__version__", "load", "submit", "train"]
+__all__ = ["ClusterRun", "GalaError", "Model", "TrainingRun", "__version__", "evaluate", "load", "submit", "train"]
 
 _MODULES = {
     "ClusterRun": "gala.api.submitting",
     "GalaError": "gala.errors",
     "Model": "gala.api.loading",
     "TrainingRun": "gala.api.runs",
+    "evaluate": "gala.api.evaluating",
     "load": "gala.api.loading",
     "submit": "gala.api.submitting",
     "train": "gala.api.training",

@@ -181,7 +181,7 @@ def test_a_run_without_volumes_survives_lost_pods_outages_and_a_drain(namespace,
     namespace.delete("galarun", RUN)
     check_stored_files(bucket, status)
     card = read_card(bucket)
-    table = gala("evaluate", f"{bucket.uri}/{RUN}", "--episodes", "1")
+    table = gala("evaluate", f"{bucket.uri}/{RUN}", "--episodes", "1", "--replay")
     assert float(re.search(r"mean\W+([\d.]+)", table)[1]) == card["evaluation"]["greedy"]["meanReturn"]
 
     total = card["globalSteps"] + 50

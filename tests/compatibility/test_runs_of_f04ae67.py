@@ -61,7 +61,7 @@ def test_the_report_reads_the_stored_records(run):
 
 @pytest.mark.processes
 def test_evaluation_gives_the_stored_scores(run, name):
-    arguments = [str(run), "--episodes", "5", "--json"]
+    arguments = [str(run), "--episodes", "5", "--json", "--replay"]
     program = f"from {evaluate.__name__} import main; main({arguments}); main({[*arguments, '--sampled']})"
     results = [json.loads(line) for line in run_python("-c", program).splitlines()]
     expected = {mode: pytest.approx(returns, rel=1e-4) for mode, returns in SCORES[name].items()}  # CPUs round apart

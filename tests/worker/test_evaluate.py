@@ -36,7 +36,7 @@ pytestmark = pytest.mark.usefixtures("one_compute_thread")
 def test_a_finished_run_is_evaluated_as_its_card_says(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     run.export(0)
     card = finalize.finalize(run.directory)
-    arguments = [str(run.directory), "--episodes", "2", "--sampled", "--json"]
+    arguments = [str(run.directory), "--episodes", "2", "--sampled", "--json", "--replay"]
     assert evaluate.main(arguments) == 0
     printed = json.loads(capsys.readouterr().out)
     assert printed["source"] == "final model"
@@ -88,7 +88,7 @@ def test_the_documented_program_runs_a_trained_policy(
 def test_the_table_shows_every_episode_and_the_mean(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     run.export(0)
     card = finalize.finalize(run.directory)
-    assert evaluate.main([str(run.directory), "--episodes", "2"]) == 0
+    assert evaluate.main([str(run.directory), "--episodes", "2", "--replay"]) == 0
     text = capsys.readouterr().out
     assert f"{scores.format_score(card['evaluation']['greedy']['meanReturn'])} ±" in text
     assert "greedy" in text

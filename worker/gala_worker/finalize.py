@@ -124,7 +124,8 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
     best = best_model.publish(run_dir, plan, schema, complete)
     delivery.write_card({worker_status.EVALUATION_ERROR: UNFINISHED})
 
-    tensors = model_file.load_model(delivery.model_path, schema).tensors  # the score is that of the file
+    model = model_file.load_model(delivery.model_path, schema)  # the score is that of the file
+    tensors = model.tensors
 
     def save(found: Sequence[Notice], unfinished: Mapping[str, Any]) -> None:
         _set_notices(card, [*notices, *found, *of_training])
@@ -139,7 +140,7 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
         card[worker_status.EVALUATION_ERROR] = error
         save((), {})
     else:
-        notices += FinalScores(card, run_dir, plan, progress, save, PROGRESS_SECONDS).add(tensors, best, threads)
+        notices += FinalScores(card, run_dir, plan, progress, save, PROGRESS_SECONDS).add(model, best, threads)
     delivery.settle()
     if controller and (changes := correction_record.list_warnings(record, controller, "", trained=True)):
         notices[:0] = (Notice(Kind.GENERAL, each) for each in changes)

@@ -26,6 +26,7 @@ from gala.cli.experiments import experiment
 from gala.cli.init import init
 from gala.cli.options import (
     DEFAULT_OUTPUT,
+    EvaluationOverrides,
     Learners,
     Name,
     OptionalFile,
@@ -212,7 +213,10 @@ Trained = Annotated[
 def evaluate(
     run: Run,
     episodes: Annotated[
-        int | None, typer.Option(help="Number of episodes. Default: 10.", min=1, metavar="N", show_default=False)
+        int | None,
+        typer.Option(
+            help="Number of episodes. Default: spec.evaluation.episodes.", min=1, metavar="N", show_default=False
+        ),
     ] = None,
     video: Annotated[
         Path | None,
@@ -224,15 +228,23 @@ def evaluate(
     sampled: Annotated[bool, typer.Option("--sampled", help="Sample actions instead of acting greedily.")] = False,
     seed: Annotated[
         int | None,
-        typer.Option(help="Seed of the simulators.", min=0, max=names.MAX_SEED, metavar="N", show_default=False),
+        typer.Option(help="Seed. Default: a new one.", min=0, max=names.MAX_SEED, metavar="N", show_default=False),
     ] = None,
+    replay: Annotated[bool, typer.Option("--replay", help="Use the seed of the run's final evaluation.")] = False,
+    overrides: EvaluationOverrides = None,
+    trained: Trained = False,
+    fail_if_worse: Annotated[
+        bool, typer.Option("--fail-if-worse", help="Exit with 1 if the verdict would fail a run with failIfWorse.")
+    ] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print JSON instead of a table.")] = False,
 ) -> None:
-    """Evaluate a run's policy and print its raw returns."""
+    """Evaluate a run's policy on new episodes, and compare it with the controller."""
     require_extra("worker" if video is None else "worker,report", f"gala evaluate{'' if video is None else ' --video'}")
     options = [f"--episodes={episodes}"] if episodes is not None else []
     options += [f"--video={video}"] if video is not None else []
-    options += ["--best"] if best else []
-    options += ["--sampled"] if sampled else []
+    switches = {"--best": best, "--sampled": sampled, "--trained": trained, "--replay": replay, "--json": as_json}
+    options += [flag for flag, is_set in (*switches.items(), ("--fail-if-worse", fail_if_worse)) if is_set]
+    options += [f"--set={each}" for each in overrides or ()]
     options += [f"--seed={seed}"] if seed is not None else []
     _run_on_model("gala_worker.evaluate", options, run, best=best)
 

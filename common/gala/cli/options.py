@@ -27,6 +27,7 @@ def _set_option(example: str) -> Any:
 
 
 Overrides = Annotated[list[str] | None, _set_option("spec.learners=8")]
+EvaluationOverrides = Annotated[list[str] | None, _set_option("spec.evaluation.kwargs.rain=1.0")]
 ExperimentOverrides = Annotated[list[str] | None, _set_option("spec.base.totalSteps=1000")]
 Learners = Annotated[int | None, typer.Option(help="Short for --set spec.learners=N.", metavar="N", show_default=False)]
 Name = Annotated[

@@ -4,7 +4,7 @@
     PLAYERS = {"model": TRACE, "controller": TRACE}
     TRACE = {"return": x, "steps": [n, ...], "observations": SERIES, "actions": SERIES, "info": SERIES}
 
-`episode` is the index in the comparison's pairs, and `task` is absent in a run without tasks. SERIES has, by name, a
+`episode` is the index in the model's `returns`, and `task` is absent in a run without tasks. SERIES has, by name, a
 number or null for each of the `steps`: the observation before action n, that action as the simulator got it, and the
 `info` after it. A long episode is thinned evenly, and keeps its last step and those of the extremes of `info`.
 """

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import json
+import shlex
 import time
 import uuid
 from dataclasses import dataclass
@@ -27,7 +29,7 @@ from gala.spec import GalaRun, RunSpec, add_name_suffix
 from gala.spec.checks.changes import suggest_pretrained
 from gala.spec.checks.former_defaults import keep_former_defaults
 from gala.storage.format.claims import DEPLOYMENT_FIELDS
-from gala.support.arguments import Placeholder, spell_option, spell_override, spell_switch
+from gala.support.arguments import Placeholder, is_python, spell_option, spell_override, spell_switch
 from gala.support.cgroups import find_memory_limit
 
 TOTAL_STEPS: Final = "spec.totalSteps"
@@ -94,12 +96,14 @@ def admit(
             f"run {name} is finished, since {' or '.join(limits)} has ended it early; its results are in "
             f"{directory.path}; continue training with {lifted} or a higher value, start over with "
             f"{spell_switch('force')} (deletes them) or keep both with {_spell_other_name(name)}"
+            f"{_suggest_evaluation(directory, run)}"
         )
     if record.state == "finished" and run.spec.total_steps <= (steps := _planned_steps(directory)):
         raise FinishedError(
             f"run {name} is finished, its results are in {directory.path}; "
             f"continue training with {spell_override(TOTAL_STEPS, Placeholder('N'))}, N above {steps}, start over with "
             f"{spell_switch('force')} (deletes them) or keep both with {_spell_other_name(name)}"
+            f"{_suggest_evaluation(directory, run)}"
         )
     _kill_orphans(directory, record, grace_seconds)
     if not (directory.spec_file.exists() or directory.plan_file.exists()):
@@ -256,7 +260,24 @@ def _refuse_immutable_changes(directory: RunDirectory, run: GalaRun) -> None:
             f"run {name} cannot be resumed with changed immutable fields: {describe_changes(frozen)}; "
             f"undo that, use {_spell_other_name(name)} for a separate run, or {spell_switch('force')} to start over; "
             f"{suggest_pretrained(model if model.exists() else '')}"
+            f"{_suggest_evaluation(directory, run) if model.exists() else ''}"
         )
+
+
+def _suggest_evaluation(directory: RunDirectory, run: GalaRun) -> str:
+    """Return the way to score the trained model, if the evaluation's settings or kwargs have changed; else ""."""
+    before, new = (_read_document(directory) or run).spec, run.spec
+    old = before.evaluation_environment.kwargs
+    kwargs = {key: value for key, value in new.evaluation_environment.kwargs.items() if old.get(key) != value}
+    if not kwargs and before.evaluation == new.evaluation:
+        return ""
+    if is_python():
+        command = f"gala.evaluate({str(directory.path)!r}, {f'kwargs={kwargs!r}' if kwargs else 'overrides=[...]'})"
+    else:
+        values = [f"spec.evaluation.kwargs.{key}={json.dumps(value)}" for key, value in kwargs.items()]
+        options = (word for value in values or ["PATH=VALUE"] for word in ("--set", value))
+        command = shlex.join(["gala", "evaluate", str(directory.path), *options])
+    return f"; to evaluate its model with other settings, use {command}"
 
 
 def _refuse_fewer_steps(name: str, changes: Changes, asked: tuple[str, ...]) -> None:

@@ -55,13 +55,6 @@ class Controller(Section):
         default=0.5, description="The largest correction, as a share of the range of each action."
     )
 
-    _plays: bool = PrivateAttr(default=False)
-
-    @property
-    def plays(self) -> bool:
-        """Whether the simulators take the controller's actions in place of the policy's. It is not in the document."""
-        return self._plays
-
 
 InfoKey = Annotated[str, StringConstraints(min_length=1, max_length=64)]
 InfoKeys = Annotated[Annotated[tuple[InfoKey, ...], Field(max_length=MAX_INFO_KEYS)] | None, EMPTY_MEANS_UNSET]
@@ -207,11 +200,3 @@ class Environment(Section):
         copy = self.model_copy()
         copy._limited_keys = keys
         return copy
-
-
-def played_by_controller(environment: Environment) -> Environment:
-    """Return the environment with the same spaces, whose simulators ignore their actions and take the controller's."""
-    assert environment.controller is not None
-    controller = environment.controller.model_copy()
-    controller._plays = True
-    return environment.model_copy(update={"controller": controller})

@@ -2,6 +2,7 @@
 
 import os
 import time
+from pathlib import Path
 
 import gymnasium
 import numpy as np
@@ -103,3 +104,103 @@ def raises(observation, below=1.0):
 
 def exits(observation):
     os._exit(3)
+
+
+DRAWN_AT_IMPORT = {}
+"""By process, as if each had imported this module."""
+
+
+class House(Shift):
+    """Has a base load that no seed decides. It draws that when it is built, or once in its process."""
+
+    def __init__(self, when="built", log=None, **options):
+        super().__init__(**options)
+        drawn = np.random.default_rng().uniform(0, 1000)
+        self.load = drawn if when == "built" else DRAWN_AT_IMPORT.setdefault(os.getpid(), drawn)
+        if log:
+            with Path(log).open("a") as file:
+                file.write("built\n")
+
+    def step(self, action):
+        observation, reward, is_over, *rest = super().step(action)
+        return observation, reward - is_over * self.load, is_over, *rest
+
+
+class UnseededHouse(House, Unseeded):
+    pass
+
+
+class OwnNumbers(House):
+    """Ignores the seed of its reset, and goes through numbers of its own. With `hides`, all episodes begin alike."""
+
+    def __init__(self, has_load=False, hides=False, **options):
+        super().__init__(**options)
+        self.random, self.load, self.hides = np.random.default_rng(42), has_load * self.load, hides
+
+    def reset(self, *, seed=None, options=None):
+        observation, info = super().reset(seed=seed)
+        self.level = self.random.random()
+        return np.full_like(observation, 0 if self.hides else self.level), info
+
+
+class Alternating(Shift):
+    """A server whose every second episode is hard, whoever connects. The file `counter` is its state."""
+
+    def __init__(self, counter, **options):
+        super().__init__(**options)
+        self.counter = Path(counter)
+
+    def reset(self, *, seed=None, options=None):
+        with self.counter.open("a") as file:
+            file.write(".")
+        observation, info = super().reset(seed=seed)
+        self.level = self.counter.stat().st_size % 2
+        return observation, info
+
+
+class Weather(SyncVectorEnv):
+    """A scene whose reset draws one unseeded amount for all its simulators."""
+
+    def reset(self, **options):
+        self.amount = np.random.default_rng().uniform(0, 1000)
+        return super().reset(**options)
+
+    def step(self, actions):
+        observations, rewards, terminated, *rest = super().step(actions)
+        return observations, rewards + terminated * self.amount, terminated, *rest
+
+
+def weather(num_envs, **options):
+    return Weather([lambda: Fixed(**options)] * num_envs, autoreset_mode=AutoresetMode.SAME_STEP)
+
+
+def hangs(observation):
+    time.sleep(600)
+
+
+class Tank(gymnasium.Env):
+    """Its `peak` is the rain plus the action, and 100 more in step 777. It earns the action, and prints."""
+
+    observation_space = gymnasium.spaces.Dict(rain=gymnasium.spaces.Box(0, 9, (2,)), step=gymnasium.spaces.Box(0, 1e4))
+    action_space = gymnasium.spaces.Discrete(2, start=3)
+
+    def __init__(self, rain=1.0, length=5):
+        self.rain, self.length = rain, length
+        print("a tank")  # noqa: T201
+
+    def observe(self):
+        return {"rain": np.float32([self.inflow, 0]), "step": np.float32([self.steps])}
+
+    def reset(self, *, seed=None, options=None):
+        super().reset(seed=seed)
+        self.inflow, self.steps = self.np_random.uniform(0, self.rain), 0
+        return self.observe(), {}
+
+    def step(self, action):
+        info = {"peak": self.inflow + action + 100 * (self.steps == 777), "wear": self.steps}
+        self.steps += 1
+        return self.observe(), action * self.inflow, self.steps == self.length, False, info
+
+
+def tanks(num_envs, mode="SAME_STEP"):
+    return SyncVectorEnv([Tank] * num_envs, autoreset_mode=AutoresetMode[mode])

@@ -48,7 +48,7 @@ def test_a_stored_run_is_evaluated_reported_and_loaded_without_its_folder(s3, tm
     monkeypatch.chdir(elsewhere)
     shutil.rmtree(project)
 
-    [mean] = [line for line in call_gala("evaluate", uri).splitlines() if line.split()[:1] == ["mean"]]
+    [mean] = [line for line in call_gala("evaluate", uri, "--replay").splitlines() if line.split()[:1] == ["mean"]]
     assert float(mean.split()[1]) == pytest.approx(score, abs=0.051)
 
     assert call_gala("report", uri).strip().endswith("report.html")

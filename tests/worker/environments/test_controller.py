@@ -9,7 +9,6 @@ from gymnasium import spaces
 from controlled_plants import OnlyOven, Oven, Schedule
 from gala.errors import SimulatorError
 from gala.spec import Controller, Environment, RunSpec
-from gala.spec.environment import played_by_controller
 from gala_worker.environments import make_simulators
 from gala_worker.environments.check import check_run
 from gala_worker.environments.creation.control.controller import DeclaredController, RunningController
@@ -36,14 +35,21 @@ def play(environment, steps, num=1, action=0.0, seed=7):
         return np.array([simulators.step(np.full((num, 1), action, np.float32)).rewards.copy() for _ in range(steps)])
 
 
+def let_controller_play(environment, steps, num=1, seed=7):
+    """Return the rewards [T, B] of the controller."""
+    with closing(make_simulators(environment, num, seed=seed)) as simulators:
+        simulators.reset(seed)
+        return np.array([simulators.step(None, np.ones(num, np.bool_)).rewards.copy() for _ in range(steps)])
+
+
 def list_powers():
     return [value for call, value in Oven.calls if call == "step"]
 
 
 @pytest.mark.parametrize("controller", ["proportional", "peek", "peek_later", "heuristic"])
 @pytest.mark.parametrize("correction", [False, True])
-def test_a_controller_that_plays_earns_its_own_score_whatever_the_policy_does(controller, correction):
-    rewards = play(played_by_controller(describe(controller, correction=correction)), 10, num=3, action=0.3)
+def test_a_controller_that_plays_earns_its_own_score(controller, correction):
+    rewards = let_controller_play(describe(controller, correction=correction), 30)
     assert len(list_powers()) == 24
     assert np.abs(rewards).max() < 1e-5
 
@@ -69,9 +75,9 @@ def test_each_episode_of_each_simulator_has_its_own_state(controller, made, ends
 @pytest.mark.parametrize("mode", ["NEXT_STEP", "SAME_STEP"])
 def test_a_batched_environment_stays_whole_and_has_a_controller_for_each_row(mode):
     environment = describe("Schedule", "controlled_plants:make_ovens", {"mode": mode})
-    with closing(make_simulators(played_by_controller(environment), 2)) as simulators:
+    with closing(make_simulators(environment, 2)) as simulators:
         assert simulators.is_batched
-    play(played_by_controller(environment), 9, num=2)
+    let_controller_play(environment, 9, num=2)
     assert list_powers()[:16] == [100, 100, 200, 200, 300, 300, 400, 400] * 2
     Oven.calls.clear()
     play(describe("Schedule", "controlled_plants:make_ovens", {"mode": mode}, correction=True), 9, num=2)
@@ -108,16 +114,16 @@ def test_the_last_observation_before_a_time_limit_has_the_controllers_action():
 
 
 def test_random_actions_follow_the_seed_and_leave_the_episodes_as_they_are():
-    environment, powers = played_by_controller(describe("random")), []
+    environment, powers = describe("random"), []
     for seed in (1, 1, 2):
         Oven.calls.clear()
-        play(environment, 4, seed=seed)
+        let_controller_play(environment, 4, seed=seed)
         powers.append(list_powers())
     assert powers[0] == powers[1] != powers[2]
     played, plain = make_env(environment), Oven()
     for env in (played, plain):
         env.reset(seed=3)
-    assert played.step(None)[0] == plain.step(np.float32([0]))[0]
+    assert played.step(played.choose(None, None)[0])[0] == plain.step(np.float32([0]))[0]
 
 
 def start(name, space, **kwargs):

@@ -4,22 +4,17 @@ import json
 from pathlib import Path
 
 import pytest
-import torch
 
-from ended_run import Run, make_plan
+from compared_run import describe, differences, end_run
+from gala import report
 from gala.api.runs import TrainingRun
 from gala.formats import comparison
-from gala.plan import plan
-from gala.report.page import render_runs
-from gala.report.read import read_run
 from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory
 from gala.run_folder.snapshot import format_status
-from gala.spec import Evaluation, parse
+from gala.spec import Evaluation
 from gala_worker import evaluate, finalize
 from gala_worker.evaluation import command
-from gala_worker.evaluation.evaluators import make_evaluator
-from gala_worker.evaluation.final import controller
 from gala_worker.evaluation.results.progress import EvaluationProgress
 from gala_worker.results import pipeline
 
@@ -29,29 +24,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("one_compute_thread")]
 @pytest.fixture(autouse=True)
 def environments(monkeypatch):
     monkeypatch.syspath_prepend(Path(__file__).parents[2] / "support/environments")
-
-
-def describe(name="Shift", controller="zero", evaluation=None, environment=None, supervision=None, **kwargs):
-    declared = {"id": controller} if isinstance(controller, str) else controller
-    environment = {"id": f"compared_tasks:{name}", "simulators": 3, "kwargs": kwargs} | (environment or {})
-    spec = {"environment": environment | {"controller": declared, "infoKeys": ["wear"]}, "supervision": supervision}
-    spec |= {"learners": 1, "totalSteps": 1000, "evaluation": evaluation or {}}
-    document = {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "t"}, "spec": spec}
-    return plan(parse(document), uid="uid-1")
-
-
-def end_run(folder, *arguments, **options):
-    """Leave a run whose model always takes action 1."""
-    run = Run(folder, describe(*arguments, **options))
-    run.flat.load(run.flat.tensors() | {"policy_head.bias": torch.tensor([0.0, 30.0])})
-    run.start = run.flat.vector.clone()
-    run.export(0)
-    pipeline.write_run(folder, run.plan)
-    return folder
-
-
-def differences(card):
-    return [own - other for own, other in card["controller"]["pairs"]]
 
 
 @pytest.mark.parametrize(
@@ -86,18 +58,6 @@ def test_episodes_that_begin_differently_are_not_called_the_same(tmp_path, name,
     assert any("began 3 of their episodes with different observations" in each for each in card["notices"])
 
 
-def test_a_vector_of_simulators_gives_each_episode_the_seed_of_a_single_one():
-    results = []
-    for parallel in (True, False):
-        environment = {"id": "CartPole-v1", "controller": {"id": "random"}}
-        spec = type(make_plan().spec).model_validate({"environment": environment, "evaluation": {"parallel": parallel}})
-        with make_evaluator(controller.make_controller_spec(spec, 23), 23) as player:
-            results.append(player.evaluate(mode="greedy", seed=5))
-    found = controller.compare(spec, *results)
-    assert (found["pairedEpisodes"], found["differenceHigh"], found["verdict"]) == (23, 0, "not distinguishable")
-    assert len(set(results[0].returns)) > 8
-
-
 def test_a_worse_model_is_shown_everywhere_on_the_evaluations_task(tmp_path, capsys):
     card = finalize.finalize(end_run(tmp_path, evaluation={"kwargs": {"bonus": -2.0, "scale": 0.0}}))
     verdict = "worse than the controller: difference -2.00, 95 % interval -2.00 to -2.00, over the same 10 episodes"
@@ -109,7 +69,7 @@ def test_a_worse_model_is_shown_everywhere_on_the_evaluations_task(tmp_path, cap
     ]
     assert TrainingRun(tmp_path).controller == card["controller"]
     assert f"verdict: {verdict}" in format_status(tmp_path)
-    page = render_runs([read_run(tmp_path)])
+    page = report.write([tmp_path], tmp_path / "report.html").read_text()
     assert [words in page for words in (verdict, "Return in each episode", ">wear<")] == [True] * 3
     # Once the run is extended, that model is no longer its result.
     (tmp_path / "final/card.json").write_text(json.dumps(card | {"globalSteps": 500}))
@@ -174,12 +134,13 @@ def test_a_stored_comparison_is_reused_only_with_its_settings(tmp_path):
         assert not pipeline._has_same_comparison(card, changed)
 
 
-@pytest.mark.parametrize("interrupted", ["final model, greedy", "final model, sampled", "controller"])
+@pytest.mark.parametrize("interrupted", ["final model and controller", "final model, sampled"])
 def test_the_card_has_the_finished_episodes_at_any_moment(tmp_path, monkeypatch, interrupted):
     def interrupt(line):
-        if line.get("words", "").startswith(f"{interrupted}: 3 of 10"):
+        if line.get("words", "").startswith(f"{interrupted}: {'6 of 20' if is_paired else '3 of 10'}"):
             raise KeyboardInterrupt
 
+    is_paired = "controller" in interrupted
     monkeypatch.setattr(finalize, "PROGRESS_SECONDS", 0.0)
     with pytest.raises(KeyboardInterrupt):
         finalize.finalize(end_run(tmp_path), progress=interrupt)
@@ -188,18 +149,14 @@ def test_the_card_has_the_finished_episodes_at_any_moment(tmp_path, monkeypatch,
         summaries.format_models(RunDirectory(tmp_path)),
     )
     assert (tmp_path / "final/model.safetensors").is_file()
-    assert not comparison.passes(card["controller"])
-    if interrupted == "controller":
-        assert (len(differences(card)), "has played 3 of 10" in shown[3]) == (3, True)
-    else:
-        index = len(card["evaluation"])
-        assert (index, "evaluationError" in card) == ((0, True) if "greedy" in interrupted else (1, False))
-        assert "partial: mean return" in shown[index]
-        assert "over 3 episodes, wear 3; 10 were planned" in shown[index]
+    assert (len(differences(card)), comparison.passes(card["controller"])) == ((3, False) if is_paired else (10, True))
+    index = len(card["evaluation"])
+    assert (index, "evaluationError" in card) == ((0, True) if is_paired else (1, False))
+    assert "partial: mean return" in shown[index]
+    assert "over 3 episodes, wear 3; 10 were planned" in shown[index]
     whole = finalize.finalize(tmp_path)
     assert {"partialEvaluation", "evaluationError"}.isdisjoint(json.loads((tmp_path / "final/card.json").read_text()))
-    if "partialEvaluation" in card:
-        assert card["partialEvaluation"]["returns"] == whole["evaluation"]["greedy"]["returns"][:3]
+    assert card["partialEvaluation"]["returns"] == whole["evaluation"]["greedy"]["returns"][:3]
 
 
 def test_an_interrupt_of_gala_evaluate_shows_the_finished_episodes(tmp_path, monkeypatch, capsys):
@@ -226,7 +183,7 @@ def test_the_seed_of_gala_evaluate_reaches_a_simulator_that_is_seeded_at_its_cre
         return json.loads(capsys.readouterr().out)
 
     card = finalize.finalize(end_run(tmp_path, name, controller=None, environment={"processes": processes}))
-    default, first, second = play(), play("--seed", "1000"), play("--seed", "1001")
+    default, first, second = play("--replay"), play("--seed", "1000"), play("--seed", "1001")
     assert default["returns"] == card["evaluation"]["greedy"]["returns"]
     assert play("--seed", str(default["seed"])) == default
     assert play("--seed", "1000") == first

@@ -16,7 +16,8 @@ from gala import scores
 from gala.spec import Environment
 from gala_worker.environments import Transition, make_simulators
 from gala_worker.evaluation.checks import loops
-from gala_worker.evaluation.episodes import CACHE_STEPS, EvaluationInterrupted, evaluate
+from gala_worker.evaluation.episodes import EvaluationInterrupted, evaluate
+from gala_worker.evaluation.model_player import CACHE_STEPS
 from gala_worker.evaluation.results.progress import EvaluationProgress
 from gala_worker.evaluation.results.result import EvaluationResult
 from gala_worker.model.cache.convolution import ConvolutionCache

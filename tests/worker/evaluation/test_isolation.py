@@ -64,7 +64,7 @@ def test_process_wide_state_does_not_change_the_scores(tmp_path, capsys):
     run = ended_run(tmp_path, environment("SharedClock"))
     assert finalize.finalize(run.directory)["evaluation"]["greedy"]["returns"] == [5.0] * 4
     assert evaluate.main([str(tmp_path), "--json"]) == 0
-    assert json.loads(capsys.readouterr().out)["returns"] == [5.0] * 10
+    assert json.loads(capsys.readouterr().out)["returns"] == [5.0] * 4
 
 
 def test_a_single_licence_is_enough_for_scores_and_a_video(tmp_path):

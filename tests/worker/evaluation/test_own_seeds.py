@@ -99,6 +99,6 @@ def test_the_card_and_gala_evaluate_have_different_episodes(tmp_path, capsys):
     Run(tmp_path, make_plan("self_seeding:client", learners=1, evaluation={"episodes": 10})).export(0)
     returns = finalize(tmp_path)["evaluation"]["greedy"]["returns"]
     capsys.readouterr()
-    assert evaluate.main([str(tmp_path), "--json"]) == 0
+    assert evaluate.main([str(tmp_path), "--json", "--replay"]) == 0
     assert json.loads(capsys.readouterr().out)["returns"] == returns
     assert len(set(returns)) == len(returns) >= 10

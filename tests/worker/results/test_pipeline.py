@@ -349,7 +349,7 @@ def test_the_process_serves_its_status_and_a_usable_archive_until_sigterm(
         process.send_signal(signal.SIGTERM)
         code = process.wait()
     assert code == 0
-    assert evaluate.main([str(fetched), "--episodes", "2", "--sampled", "--json"]) == 0
+    assert evaluate.main([str(fetched), "--episodes", "2", "--sampled", "--json", "--replay"]) == 0
     printed = json.loads(capsys.readouterr().out)
     assert printed["returns"] == status["card"]["evaluation"]["sampled"]["returns"]
     assert (fetched / "run.json").exists()

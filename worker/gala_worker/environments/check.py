@@ -25,7 +25,6 @@ from gymnasium.vector.utils import batch_space
 
 from gala.errors import SimulatorError, describe_exception
 from gala.spec import Environment, Evaluation, RunSpec
-from gala.spec.environment import played_by_controller
 from gala_worker.environments.atari.atari_ids import is_atari
 from gala_worker.environments.base import Simulators, Transition
 from gala_worker.environments.creation.control.controller import RunningController
@@ -35,6 +34,7 @@ from gala_worker.environments.creation.registry import has_vector_entry, with_ta
 from gala_worker.environments.factory import make_simulators
 from gala_worker.environments.limit_check import find_limited_keys
 from gala_worker.environments.spaces.masks import sample_legal_actions
+from gala_worker.environments.vector import VectorSimulators
 from gala_worker.system.lifecycle.slow_imports import exit_now
 from gala_worker.system.notices import Channel, notify
 from gala_worker.system.processes.child_process import UserCodeChild
@@ -104,12 +104,11 @@ def _check_controller(spec: RunSpec) -> str | None:
 def _play_controller(spec: RunSpec) -> tuple[str | None, list[str]]:
     """Return the error and the notices of a short play of the controller."""
     logging.disable(logging.WARNING)  # the environment's check logs the same warnings
-    environment = played_by_controller(spec.evaluation_environment)
     trial = Trial()
     RunningController.listener = trial.listen
     try:
         with Channel() as channel:
-            check_environment(environment, spec.seed, trial.play)
+            check_environment(spec.evaluation_environment, spec.seed, trial.play, is_played=True)
             trial.judge()
     except SimulatorError as error:
         return str(error), []
@@ -139,6 +138,8 @@ def check_environment(
     environment: Environment,
     seed: int = 0,
     play: Callable[[Simulators, Callable[[], Transition], int], None] | None = None,
+    *,
+    is_played: bool = False,
 ) -> None:
     """Create one simulator in this process, play a few random legal actions, and close it.
 
@@ -146,12 +147,12 @@ def check_environment(
 
     Args:
         play: takes other steps than those few, given the simulators, a function for one step, and the reset's seed.
+        is_played: the controller acts, in place of random actions.
     Raises:
         SimulatorError: the environment cannot be created, returns invalid data, or never completes a step.
     """
     subject = f"spec.environment: {environment.id}"
-    if is_played := environment.controller is not None and environment.controller.plays:
-        assert environment.controller is not None
+    if is_played and environment.controller is not None:
         subject = f"spec.environment.controller: {environment.id} under {environment.controller.id}"
     environment = environment.in_sync_mode()  # an exception's location would be lost in a subprocess
     attempts = 1 if has_vector_entry(environment, seed) else ATTEMPTS  # a process may be able to create only one scene
@@ -159,7 +160,11 @@ def check_environment(
 
     def step(simulators: Simulators, rng: np.random.Generator) -> Transition:
         nonlocal has_stepped
-        transition, has_stepped = simulators.step(sample_actions(simulators, rng)), True
+        if is_played and isinstance(simulators, VectorSimulators):
+            transition = simulators.step(None, np.ones(simulators.num_simulators, np.bool_))
+        else:
+            transition = simulators.step(sample_actions(simulators, rng))
+        has_stepped = True
         return transition
 
     for attempt in range(attempts):

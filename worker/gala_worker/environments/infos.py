@@ -78,6 +78,15 @@ class InfoTally:
         for key, values in extremes.items():
             np.fmax(self._extremes[key], values, out=self._extremes[key], where=True if valid is None else valid)
 
+    def read_step(self, infos: Any, restarted: Flags | None = None) -> Columns:
+        """Return one step's extremes of each limited key, and its number for each other key that the spec names."""
+        columns: Columns = {}
+        for key, extremes in self._read(infos, self._limited_keys, restarted, _read_extremes).items():
+            columns |= zip(name_extremes(key), extremes * [[-1], [1]], strict=True)
+        keys = [*self._last_keys[len(SUCCESS_KEYS) :], *self._sum_keys, *self._mean_keys]
+        found = self._read(infos, keys, restarted)
+        return columns | {key: found.get(key, np.full(self._num, np.nan)) for key in keys}
+
     def finish(self, infos: Any, rows: list[int], *, restarted: Flags | None = None) -> list[Numbers]:
         """Return the numbers of the episodes that end in these simulators, after `add` has seen their last step."""
         columns: Columns = {}

@@ -16,7 +16,7 @@ from gala.spec import Environment
 from gala_worker.environments.atari import atari_ids
 from gala_worker.environments.atari import simulators as atari
 from gala_worker.environments.attributes import iter_layers
-from gala_worker.environments.base import Observations, Simulators, Transition
+from gala_worker.environments.base import Flags, Observations, Simulators, Transition
 from gala_worker.environments.creation.registry import MODE_KEY
 from gala_worker.environments.factory import is_native_atari
 from gala_worker.environments.spaces.tensors import to_host
@@ -143,8 +143,8 @@ class _RenderedObservations(VectorSimulators):
         self._last_observations = super().reset(seed)
         return self._last_observations
 
-    def step(self, actions: npt.NDArray[Any]) -> Transition:
-        transition = super().step(actions)
+    def step(self, actions: npt.NDArray[Any] | None, controlled: Flags | None = None) -> Transition:
+        transition = super().step(actions, controlled)
         self._last_observations = transition.observations
         return transition
 

@@ -24,6 +24,8 @@ from gala.spec import Environment
 from gala_worker.environments.attributes import call_instances, have_instances, iter_layers, set_instances
 from gala_worker.environments.base import Episode, EpisodeLog, FinishedStep, Flags, Observations, Transition
 from gala_worker.environments.creation.batched import FINAL_KEY, LAST_KEY, SafeVectorEnv
+from gala_worker.environments.creation.control.recorder import Trace
+from gala_worker.environments.creation.control.wrappers import Controlled, ControlledBatch
 from gala_worker.environments.creation.games import GAMES_KEY, AgentRows, GamesStep
 from gala_worker.environments.creation.native import NativeEnv
 from gala_worker.environments.creation.normalisers import read_normalisers
@@ -167,16 +169,34 @@ class VectorSimulators:
         self._log.restart()
         return self._observe(observations, infos)
 
-    def step(self, actions: npt.NDArray[Any]) -> Transition:
+    def step(self, actions: npt.NDArray[Any] | None, controlled: Flags | None = None) -> Transition:
         """Step every environment. See `Simulators.step`.
 
+        Args:
+            controlled: [B], the rows in which the controller plays. If that is all, `actions` may be None.
         Raises:
             ValueError: an action is illegal under `action_masks`. No environment has been stepped.
         """
         self._first_reset = None
-        if self.action_masks is not None:
+        if actions is not None and self.action_masks is not None:
             self.adapter.check_actions(actions, self.action_masks)
-        return self._step(self.adapter.convert_actions(actions))
+        converted = None if actions is None else self.adapter.convert_actions(actions)
+        return self._step(converted if controlled is None else self._find_controlled().choose(controlled, converted))
+
+    def record(self, points: int) -> None:
+        """Keep about this many steps of each episode until the next `reset`. It needs a controller."""
+        self._find_controlled().record(points)
+
+    def pop_trace(self, row: int) -> Trace:
+        """Return a simulator's recorded steps since the last call."""
+        recorder = self._find_controlled().recorder
+        assert recorder is not None
+        return recorder.pop(row)
+
+    def _find_controlled(self) -> Controlled | ControlledBatch:
+        """Return the wrapper of a batched environment or of the only simulator, which must be in this process."""
+        assert self.is_batched or self.num_simulators == 1
+        return next(each for each in self.list_layers() if isinstance(each, Controlled | ControlledBatch))
 
     def _step(self, actions: Any) -> Transition:
         """Execute actions in the environment's own form. If all episodes end, their dummy step may follow at once."""

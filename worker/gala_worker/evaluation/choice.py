@@ -4,7 +4,7 @@
     batched (a scene)                                   the whole scene, of the size that it has in training
     takes `dense_simulator_index` (tasks)               one simulator for each index of the training
     known to share no state, or a vector entry point    a vector of simulators in one process
-    any other                                           one simulator
+    any other, or one with a controller                 one simulator
 
 A scene may assign terrain and objects by index, so a score on a part of it would miss tasks. Single simulators are in
 worker processes if the run has some, and play side by side only if they are known or declared to be apart.
@@ -110,7 +110,7 @@ def choose_evaluation(spec: RunSpec, episodes: int, traits: Traits) -> Choice:
         # On a thread, the breakpoints of a custom network would compete with the learner's for the terminal.
         needs_child=spec.trainer is not None or traits.is_debugged or not traits.is_independent,
         tasks=tasks,
-        vector_size=wanted if is_vector and parallel is not False else 1,
+        vector_size=wanted if is_vector and parallel is not False and environment.controller is None else 1,
         processes=processes,
         could_be_parallel=is_undecided and processes < 2 <= min(useful, environment.num_processes or size),
     )

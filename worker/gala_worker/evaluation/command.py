@@ -1,7 +1,7 @@
 """`gala evaluate`, which evaluates a run's model and prints the scores.
 
 It evaluates the final model or, while the run is unfinished or has been extended, the average of the learners' newest
-checkpoints. With --best it evaluates the best intermediate model. A run's controller then plays the same episodes.
+checkpoints. With --best it evaluates the best intermediate model. A run's controller plays the same episodes.
 """
 
 from __future__ import annotations
@@ -11,6 +11,8 @@ import contextlib
 import functools
 import json
 import math
+import os
+import secrets
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -21,25 +23,26 @@ from rich.table import Table
 
 from gala import names, scores
 from gala.errors import MAX_SHOWN_VALUE, RunError, UsageError, translate_read_errors
-from gala.formats import comparison, simulator_restarts, worker_status
-from gala.run_folder.summaries import format_evaluation
+from gala.formats import simulator_restarts, worker_status
+from gala.run_folder.summaries import describe_judgement, format_evaluation
 from gala.support import safe_json
-from gala_worker.evaluation.results.progress import ProgressCallback, throttle
+from gala_worker.evaluation.results.progress import throttle
+from gala_worker.evaluation.settings import apply_settings
 from gala_worker.system.lifecycle.entrypoint import run_command
 from gala_worker.system.lifecycle.slow_imports import exit_on_ctrl_c
 
 if TYPE_CHECKING:
+    from gala.plan import RunPlan
     from gala.spec import RunSpec
     from gala_worker.evaluation.evaluators import Evaluator
-    from gala_worker.evaluation.results.outcomes import EpisodeId, PlayedEpisode
-    from gala_worker.evaluation.results.result import EvaluationResult, Mode
+    from gala_worker.evaluation.results.result import EvaluationResult, Mode, Results
     from gala_worker.evaluation.video import Video
 
 RUNS_DIR = Path(names.RUNS_DIRECTORY)
-EPISODES: Final = 10
 MAX_ROWS: Final = 100
 """A scene plays more episodes than were asked for. Beyond this many, only their mean is printed."""
 PROGRESS_SECONDS: Final = 0.25
+NEW_SEEDS: Final = 10**9
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -53,12 +56,15 @@ def _parser() -> argparse.ArgumentParser:
         prog="python -m gala_worker.evaluate", description="Evaluate a run's model and print its scores."
     )
     parser.add_argument("run", metavar="RUN", type=Path, help="a run's folder, or its name below runs/")
-    parser.add_argument("--episodes", type=_parse_positive, metavar="N", help=f"episodes to run (default: {EPISODES})")
+    parser.add_argument("--episodes", type=_parse_positive, metavar="N", help="episodes to run (default: the run's)")
     parser.add_argument("--best", action="store_true", help="evaluate the best intermediate model, not the last one")
+    parser.add_argument("--trained", action="store_true", help="use the trained correction in any case")
     parser.add_argument("--sampled", action="store_true", help="sample actions from the policy (default: greedy)")
-    parser.add_argument(
-        "--seed", type=_parse_seed, metavar="N", help="seed of the episodes (default: that of the final evaluation)"
-    )
+    seeds = parser.add_mutually_exclusive_group()
+    seeds.add_argument("--seed", type=_parse_seed, metavar="N", help="seed of the episodes (default: a new one)")
+    seeds.add_argument("--replay", action="store_true", help="use the seed of the final evaluation")
+    parser.add_argument("--set", action="append", default=[], metavar="PATH=VALUE", help="change kwargs or limits")
+    parser.add_argument("--fail-if-worse", action="store_true", help="exit with 1 where failIfWorse fails a run")
     parser.add_argument("--video", type=Path, metavar="FILE", help="record one more episode as .gif or .mp4")
     parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
     return parser
@@ -84,117 +90,128 @@ def _evaluate(options: argparse.Namespace) -> None:
         from gala_worker.environments.creation.registry import with_simulator_seed
         from gala_worker.evaluation import video
         from gala_worker.evaluation.choice import takes_simulator_seed
-        from gala_worker.evaluation.evaluators import Player, make_standalone_evaluator, require_policy
-        from gala_worker.evaluation.models.loading import (
-            enter_code_folder,
-            evaluation_seed,
-            find_endless_steps,
-            load_best,
-            load_newest,
-            open_plan,
-        )
-        from gala_worker.evaluation.results.result import EvaluationResult
+        from gala_worker.evaluation.evaluators import Player, make_standalone_evaluator
+        from gala_worker.evaluation.final.controller import compare
+        from gala_worker.evaluation.models import loading
         from gala_worker.evaluation.scheduling.scheduler import Context
         from gala_worker.evaluation.scheduling.slots import derive_seed
+        from gala_worker.observability.correction_record import list_warnings
     if options.video is not None:
         video.check_path(options.video)
         options.video = options.video.absolute()  # an environment may change the working directory
     mode: Mode = "sampled" if options.sampled else "greedy"
     run_dir = _find_run_dir(options.run).absolute()
-    plan = open_plan(run_dir)
-    enter_code_folder()
-    for option, is_given in (
-        ("--episodes", options.episodes is not None),
-        ("--sampled", options.sampled),
-        ("--seed", options.seed is not None),
-        ("--video", options.video is not None),
-    ):
-        if is_given:
-            require_policy(plan, option)
-    episodes = options.episodes or EPISODES
-    seed = evaluation_seed(plan) if options.seed is None else options.seed
-    creation_seed = None if seed == evaluation_seed(plan) else derive_seed(seed, 0)
+    plan = _apply_options(loading.open_plan(run_dir), options)
+    loading.enter_code_folder()
+    spec, final_seed = plan.spec, loading.evaluation_seed(plan)
+    episodes, seed = options.episodes or spec.evaluation.episodes, options.seed
+    if seed is None:
+        seed = final_seed if options.replay or spec.trainer else secrets.randbelow(NEW_SEEDS)
+    creation_seed = None if seed == final_seed else derive_seed(seed, 0)
     context = Context(on_wait=functools.cache(_print_wait), creation_seed=creation_seed)
-    endless_steps = find_endless_steps(run_dir, plan)
-    ended: dict[EpisodeId, PlayedEpisode] = {}
-    with make_standalone_evaluator(plan.spec, episodes, endless_steps=endless_steps, context=context) as evaluator:
-        source = (load_best if options.best else load_newest)(evaluator, run_dir, plan).words
-        play = functools.partial(evaluator.evaluate, mode=mode, seed=seed)
-        if isinstance(evaluator, Player):
-            play = functools.partial(play, on_episode=lambda episode: ended.update({episode.id: episode}))
-        try:
-            with _show_progress("") as on_progress:
-                result = play(on_progress=on_progress)
-        except KeyboardInterrupt:
-            if ended:
-                so_far = EvaluationResult.from_outcomes(plan.spec.environment.id, mode, list(ended.values()))
-                sys.stderr.write(f"interrupted; the partial score is: {format_evaluation(so_far.document())}\n")
-            raise
-        card = safe_json.json_file(run_dir / names.FINAL_DIRECTORY / names.CARD_FILE)
-        if (safe_json.count(card, "globalSteps") or 0) >= plan.total_steps:
-            result = result.excuse_crashes(
-                safe_json.number(card, simulator_restarts.KEY, simulator_restarts.CHANCE_RATE)
-            )
-        sys.stderr.writelines(f"warning: {problem}\n" for problem in result.describe_problems().values())
-        if not math.isfinite(result.mean_return):
-            if plan.spec.trainer is not None:
-                raise RunError(f"{plan.run_name} has no score: its trainer's evaluate() returned a non-finite number")
-            raise RunError(
-                f"{plan.run_name} has no score: {result.environment_id} returned a non-finite reward "
-                f"in {sum(not math.isfinite(score) for score in result.returns)} of {len(result.returns)} episodes"
-            )
+    endless_steps = loading.find_endless_steps(run_dir, plan)
+    printed: dict[str, Any] = {}
+    with (
+        _print_only_json(printed) if options.json else contextlib.nullcontext(),
+        make_standalone_evaluator(spec, episodes, endless_steps=endless_steps, context=context) as evaluator,
+    ):
+        load = loading.load_best if options.best else functools.partial(loading.load_newest, trained=options.trained)
+        source = load(evaluator, run_dir, plan)
+        results = _play(evaluator, spec, mode, seed)
+        result = _check_score(results["model"], run_dir, plan)
+        judged = compare(spec, result, results.get("controller")) if spec.trainer is None else {}
+        printed |= {"run": plan.run_name, "environment": result.environment_id, "source": source.words, "seed": seed}
+        printed |= {"settings": options.set} | result.document(by_episode=True) | judged
+        if (corrected := spec.environment.corrected) and isinstance(evaluator, Player) and evaluator.policy.guard:
+            warnings = list_warnings(source.record, corrected, "--trained", trained=options.trained or options.best)
+            printed |= {"isController": evaluator.policy.guard.blocks_all, "warnings": warnings}
+            sys.stderr.writelines(f"warning: {each}\n" for each in warnings)
         if not options.json:
-            _print_scores(plan.run_name, source, result, max(episodes, MAX_ROWS))
-        recording, compared = None, {}
+            _print_scores(plan.run_name, source.words, result, max(episodes, MAX_ROWS))
+            repeat = [("seed", f"--seed {seed} plays these episodes again")] if spec.trainer is None else []
+            lines = [*(("setting", each) for each in options.set), *repeat, *describe_judgement(judged)]
+            sys.stdout.writelines(f"{label}: {words}\n" for label, words in lines)
+        if options.video is not None:
+            assert isinstance(evaluator, Player)
+            evaluator.close()  # the video makes another simulator, and a licence may allow only one
+            takes_seed = takes_simulator_seed(spec.evaluation_environment)
+            filmed = with_simulator_seed(spec, creation_seed if takes_seed else None)
+            made = video.record_video(evaluator.policy, filmed, options.video, mode=mode, seed=seed)
+            score = made.result and made.result.mean_return
+            printed["video"] = {"path": str(made.path), "seconds": made.seconds, "return": score}
+            if not options.json:
+                _print_video(made)
+    if (least := spec.evaluation.min_return) is not None and result.mean_return < least:
+        raise RunError(f"spec.evaluation.minReturn: the mean return is {result.mean_return:g}, below {least:g}")
+    if unmet := spec.evaluation.describe_unmet(judged):
+        raise RunError(f"spec.{unmet}")
+
+
+def _apply_options(plan: RunPlan, options: argparse.Namespace) -> RunPlan:
+    """Return the plan with the settings of the command line. Raises: UsageError if one would have no effect."""
+    from gala_worker.evaluation.evaluators import require_policy
+
+    for name in ("episodes", "sampled", "seed", "video", "fail_if_worse"):
+        if getattr(options, name) is not None and getattr(options, name) is not False:
+            require_policy(plan, f"--{name.replace('_', '-')}")
+    if options.episodes and any(each.strip().startswith("spec.evaluation.episodes") for each in options.set):
+        raise UsageError("--episodes: spec.evaluation.episodes is set too; give only one of them")
+    return apply_settings(plan, options.set + ["spec.evaluation.failIfWorse=true"] * options.fail_if_worse)
+
+
+def _play(evaluator: Evaluator, spec: RunSpec, mode: Mode, seed: int) -> Results:
+    """Return the results of the model and of its controller, if any. After Ctrl-C, print the model's so far."""
+    from gala_worker.evaluation.evaluators import Player
+    from gala_worker.evaluation.final.pairing import OnEpisode, play_pairs
+    from gala_worker.evaluation.match import Listener
+    from gala_worker.evaluation.results.result import EndedEpisodes
+    from gala_worker.evaluation.scheduling.episode_list import Request
+
+    so_far, layout = EndedEpisodes(spec.environment.id, mode), evaluator.layout
+    with Console(stderr=True).status("evaluating") as status:  # shown on terminals only
+        show = throttle(PROGRESS_SECONDS, lambda progress: status.update(progress.description))
+
+        def play(request: Request, on_episode: OnEpisode) -> Results:
+            return evaluator.play(request, Listener(None, show, on_episode))
+
         try:
-            if plan.spec.environment.controller is not None and plan.spec.trainer is None:
-                settings = {"endless_steps": endless_steps, "creation_seed": creation_seed}
-                compared[comparison.KEY] = found = _compare(plan.spec, evaluator, result, episodes, seed, settings)
-                if not options.json:
-                    _print_comparison(found)
-            if options.video is not None:
-                assert isinstance(evaluator, Player)
-                evaluator.close()  # the video makes another simulator, and a licence may allow only one
-                takes_seed = takes_simulator_seed(plan.spec.evaluation_environment)
-                spec = with_simulator_seed(plan.spec, creation_seed if takes_seed else None)
-                recording = video.record_video(evaluator.policy, spec, options.video, mode=mode, seed=seed)
-        finally:  # print the scores even if the recording fails
-            if options.json:
-                sys.stdout.write(
-                    json.dumps(_make_json(plan.run_name, source, seed, result, recording) | compared) + "\n"
-                )
-            elif recording is not None:
-                _print_video(recording)
+            if spec.environment.controller is not None and isinstance(evaluator, Player):
+                return play_pairs(play, evaluator.restart, layout, mode=mode, seed=seed, on_episode=so_far.add)
+            return play(Request(layout.list_episodes(seed), mode=mode), so_far.add)
+        except KeyboardInterrupt:
+            if model := so_far.summarise().get("model"):
+                sys.stderr.write(f"interrupted; the partial score is: {format_evaluation(model.document())}\n")
+            raise
+
+
+def _check_score(result: EvaluationResult, run_dir: Path, plan: RunPlan) -> EvaluationResult:
+    """Print the result's problems, and return it without the crashes that the training excuses. Raises: RunError."""
+    card = safe_json.json_file(run_dir / names.FINAL_DIRECTORY / names.CARD_FILE)
+    if (safe_json.count(card, "globalSteps") or 0) >= plan.total_steps:
+        result = result.excuse_crashes(safe_json.number(card, simulator_restarts.KEY, simulator_restarts.CHANCE_RATE))
+    sys.stderr.writelines(f"warning: {problem}\n" for problem in result.describe_problems().values())
+    if math.isfinite(result.mean_return):
+        return result
+    if plan.spec.trainer is not None:
+        raise RunError(f"{plan.run_name} has no score: its trainer's evaluate() returned a non-finite number")
+    raise RunError(
+        f"{plan.run_name} has no score: {result.environment_id} returned a non-finite reward "
+        f"in {sum(not math.isfinite(score) for score in result.returns)} of {len(result.returns)} episodes"
+    )
 
 
 @contextlib.contextmanager
-def _show_progress(prefix: str) -> Iterator[ProgressCallback]:
-    with Console(stderr=True).status("evaluating") as status:  # shown on terminals only
-        yield throttle(PROGRESS_SECONDS, lambda progress: status.update(prefix + progress.description))
-
-
-def _compare(
-    spec: RunSpec, evaluator: Evaluator, result: EvaluationResult, episodes: int, seed: int, settings: dict[str, Any]
-) -> dict[str, Any]:
-    """Let the controller play the episodes of `result`, in an interpreter whose state the model has not changed."""
-    from gala_worker.evaluation.final import controller
-    from gala_worker.evaluation.process import EvaluationProcess
-    from gala_worker.evaluation.results.outcomes import EvaluationFailed
-
-    evaluator.close()  # a licence may allow only one simulator
-    process = EvaluationProcess(controller.make_controller_spec(spec, episodes), **settings)
+def _print_only_json(document: dict[str, Any]) -> Iterator[None]:
+    """Send what simulators print to stderr. Then print the document unless it is empty, even after an error."""
+    stdout = os.dup(1)
+    os.dup2(2, 1)
     try:
-        with contextlib.closing(process), _show_progress("controller: ") as on_progress:
-            played = process.evaluate(evaluator.read_tensors(), mode="greedy", seed=seed, on_progress=on_progress)
-    except EvaluationFailed as error:
-        return controller.compare(spec, result, None, f"the controller has no score: {error}")
-    return controller.compare(spec, result, played)
-
-
-def _print_comparison(found: dict[str, Any]) -> None:
-    if "meanReturn" in found:
-        sys.stdout.write(f"controller {found['id']}: {format_evaluation(found)}\n")
-    sys.stdout.write(f"verdict: {comparison.describe(found)}\n")
+        with contextlib.redirect_stdout(sys.stderr):
+            yield
+    finally:
+        os.dup2(stdout, 1)
+        os.close(stdout)
+        sys.stdout.write(json.dumps(document) + "\n" if document else "")
 
 
 def _print_wait(awaited: str) -> None:
@@ -209,14 +226,6 @@ def _find_run_dir(run: Path) -> Path:
         if (RUNS_DIR / run).is_dir():
             return RUNS_DIR / run
     raise UsageError(f"there is no run {run}: neither that folder nor {RUNS_DIR / run} exists")
-
-
-def _make_json(run: str, source: str, seed: int, result: EvaluationResult, recording: Video | None) -> dict[str, Any]:
-    document = {"run": run, "environment": result.environment_id, "source": source, "seed": seed, **result.document()}
-    if recording is not None:
-        score = None if recording.result is None else recording.result.mean_return
-        document["video"] = {"path": str(recording.path), "seconds": recording.seconds, "return": score}
-    return document
 
 
 def _print_scores(run: str, source: str, result: EvaluationResult, max_rows: int = MAX_ROWS) -> None:

@@ -1,4 +1,4 @@
-"""Evaluation of a fixed policy on complete episodes, with raw (unclipped, undiscounted) returns."""
+"""The steps of complete episodes after one seeded reset, with raw (unclipped, undiscounted) returns."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import threading
 import zlib
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 import numpy as np
@@ -18,15 +19,16 @@ from gala.spec import RunSpec
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
 from gala_worker.environments.atari.simulators import AtariSimulators
 from gala_worker.environments.base import Flags
+from gala_worker.environments.creation.control.recorder import Trace
 from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.environments.vector import VectorSimulators
-from gala_worker.evaluation.checks.batch_dependence import BatchCheck, act_singly
+from gala_worker.evaluation.checks.batch_dependence import BatchCheck
 from gala_worker.evaluation.checks.loops import LoopDetector
-from gala_worker.evaluation.results.outcomes import PlayedEpisode
+from gala_worker.evaluation.model_player import ModelPlayer
+from gala_worker.evaluation.results.outcomes import CONTROLLER, MODEL, PlayedEpisode, Who
 from gala_worker.evaluation.results.progress import EvaluationProgress, ProgressCallback
 from gala_worker.evaluation.results.result import EvaluationResult, Mode
-from gala_worker.model import ActivationCache, ActorCritic, make_policy
-from gala_worker.system.user_code.seeding import derive_action_seed
+from gala_worker.model import ActorCritic, make_policy
 
 log = logging.getLogger(__name__)
 
@@ -34,8 +36,6 @@ MAX_PARALLEL_EPISODES: Final = 10
 """The maximum number of simulators among which an evaluation's episodes are divided; it usually has ten episodes."""
 MAX_EPISODE_STEPS: Final = 27_000
 """The step limit of an episode (Atari's 108,000 frames), unless the environment declares a longer one."""
-CACHE_STEPS: Final = 16
-"""Steps after which the activation cache is reset and static pixels are computed again."""
 
 
 class EvaluationInterrupted(Exception):
@@ -64,8 +64,9 @@ def make_evaluation_simulators(spec: RunSpec, episodes: int, *, batch_size: int 
     Raises:
         SimulatorError: the environment cannot be made.
     """
+    environment = spec.evaluation_environment
     return make_simulators(
-        spec.evaluation_environment,
+        environment.in_sync_mode() if environment.controller and episodes == 1 else environment,  # it may have to play
         count_simulators(episodes),
         for_evaluation=True,
         seed=spec.seed,
@@ -96,6 +97,8 @@ def evaluate(
     as_scene: bool = False,
     batch_check: BatchCheck | None = None,
     observe: Callable[[Tensor], None] = lambda inputs: None,
+    controlled: Flags | None = None,
+    trace_points: int = 0,
 ) -> EvaluationResult:
     """Run `episodes` complete episodes and return their raw returns.
 
@@ -120,63 +123,51 @@ def evaluate(
             may shorten those to spread its later resets over time.
         batch_check: receives the observations, and says whether the policy must act on them one by one.
         observe: receives them too.
+        controlled: [B, episodes of each], those that the simulators' controller plays in place of the policy.
+        trace_points: the steps that `PlayedEpisode.trace` keeps, in simulators with a controller.
 
     Raises:
         EvaluationInterrupted: `stop` was set.
     """
     num, agents = simulators.num_simulators, getattr(simulators, "num_agents", 1)
-    device = policy.device
     max_steps = max(max_episode_steps, simulators.max_episode_steps or 0)
     if as_scene:
         episodes += -episodes % num
-    tracker = _EpisodeTracker(num // agents, episodes, max_steps=max_steps, skips_first=as_scene)
+    tracker = _EpisodeTracker(num // agents, episodes, max_steps=max_steps, skips_first=as_scene, controlled=controlled)
 
     observations = simulators.reset(seed if position is None else seed + position[0])
-    tracker.note_starts(observations, np.ones(num, np.bool_))
-    # Other environments keep the plain seed, with which stored models have their recorded scores.
-    may_share = isinstance(simulators, VectorSimulators | RemoteSimulator) and simulators.may_use_torch_seed(seed)
-    generator = torch.Generator(device=device).manual_seed(derive_action_seed(seed) if may_share else seed)
+    starts, model = np.ones(num, np.bool_), None
+    tracker.note_starts(observations, starts)
+    if controlled is None or not controlled.all():
+        model = ModelPlayer(policy, simulators, mode, seed, position, batch_check, observe)
+    if trace_points:
+        assert isinstance(simulators, VectorSimulators | RemoteSimulator)
+        simulators.apply_to_one(VectorSimulators.record, trace_points)
+        tracker.pop_trace = partial(simulators.apply_to_one, VectorSimulators.pop_trace)
     simulators.pop_episodes()  # nothing else drains the episode log, which would grow with every evaluation
-    cache = ActivationCache(policy, CACHE_STEPS, num, replays=False)
-    starts = torch.ones(num, dtype=torch.bool, device=device)
-    active: torch.Tensor | None = None
-    state = policy.initial_state(num)
     loops, stuck = LoopDetector(num), np.zeros(num, np.bool_)
     atari = simulators if isinstance(simulators, AtariSimulators) and mode == "greedy" else None
     if on_progress is not None:
         on_progress(tracker.progress)
     # Gradients stay enabled outside the policy, because an environment may train a network of its own.
-    for step in itertools.count():
-        if tracker.done.all():
-            break
+    while not tracker.done.all():
         if stop is not None and stop.is_set():
             raise EvaluationInterrupted
-        if step % CACHE_STEPS == 0:
-            cache.begin()
-        inputs = policy.encode(observations)
-        observe(inputs)
-        if batch_check is not None:
-            batch_check.observe(inputs)
-        is_single = batch_check is not None and batch_check.acts_singly
-        output = act_singly(policy, inputs, state, starts) if is_single else cache.act(inputs, starts, only=active)
-        state = output.state
-        if mode == "greedy":
-            actions = policy.actions.mode(output.parameters)
-        elif position is None:
-            actions = policy.actions.sample(output.parameters, generator=generator)
+        actions: Any = model and model.act(observations, starts)
+        if controlled is None:
+            transition = simulators.step(actions)
         else:
-            actions = policy.actions.sample(output.parameters.repeat(position[1], 1), generator=generator)
-            actions = actions[position[0] * num : (position[0] + 1) * num]
-        transition = simulators.step(policy.actions.to_environment(actions))
+            assert isinstance(simulators, VectorSimulators | RemoteSimulator)
+            transition = simulators.step(actions, tracker.is_controlled)
         if atari and (stuck := loops.update(transition, ~tracker.done)).any():
             atari.truncate(stuck, transition)
-        observations = transition.observations
-        starts = torch.as_tensor(transition.starts, device=device)
+        observations, starts = transition.observations, transition.starts
         logged = simulators.pop_episodes() if with_info else ()
         if tracker.count(transition.games or transition, stuck, logged, on_episode):
             simulators.dismiss(done := np.repeat(tracker.done, agents))
-            active = torch.as_tensor(np.flatnonzero(~done), device=device)
-        tracker.note_starts(observations, transition.starts)
+            if model is not None:
+                model.dismiss(done)
+        tracker.note_starts(observations, starts)
         if on_progress is not None:
             on_progress(tracker.progress)
     return EvaluationResult.from_outcomes(environment_id, mode, list(itertools.chain.from_iterable(tracker.played)))
@@ -185,7 +176,11 @@ def evaluate(
 class _EpisodeTracker:
     """Tracks the returns and lengths of `episodes` episodes that are divided among `num` simulators."""
 
-    def __init__(self, num: int, episodes: int, *, max_steps: int, skips_first: bool = False) -> None:
+    def __init__(self, num: int, episodes: int, *, max_steps: int, skips_first: bool, controlled: Flags | None) -> None:
+        self._controlled = np.zeros((num, 1), np.bool_) if controlled is None else controlled
+        self.is_controlled = self._controlled[:, 0].copy()
+        """bool [B]: the simulators whose present episode is the controller's."""
+        self.pop_trace: Callable[[int], Trace | None] = lambda row: None
         self._quotas = [episodes // num + (i < episodes % num) for i in range(num)]
         self._max_steps = max_steps
         self.done = np.array(self._quotas) == 0
@@ -226,6 +221,8 @@ class _EpisodeTracker:
         self._resetting = over & (not transition.resets_at_once)
         skipped = over & self._is_skipping
         self._returns[skipped] = self._lengths[skipped] = 0
+        for i in np.flatnonzero(skipped):
+            self.pop_trace(int(i))
         # After a cut, the simulator continues without a reset. A cut first episode counts, since none may ever end.
         ended = np.flatnonzero((over & ~skipped) | (self._lengths >= self._max_steps))
         self._is_skipping[skipped] = self._is_skipping[ended] = False
@@ -235,7 +232,9 @@ class _EpisodeTracker:
                 details.get(i, Episode(0.0, 0)), return_=float(self._returns[i]), steps=int(self._lengths[i])
             )
             played = PlayedEpisode(episode, not over[i], bool(stuck[i]), job=int(i), start=self._starts[i])
-            self.played[i].append(played)
+            who: Who = CONTROLLER if self.is_controlled[i] else MODEL
+            self.played[i].append(played._replace(player=who, trace=self.pop_trace(int(i))))
+            self.is_controlled[i] = self._controlled[i, len(self.played[i]) % self._controlled.shape[1]]
             self._returns[i] = self._lengths[i] = 0
             self.done[i] = len(self.played[i]) == self._quotas[i]
             if on_episode is not None:

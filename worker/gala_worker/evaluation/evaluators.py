@@ -1,18 +1,15 @@
 """Evaluators, which load a run's parameters into a model and score it.
 
-`Player` evaluates a policy and `TrainerEvaluator` a custom trainer. `BackgroundEvaluator` and `finalize` run one in a
-child process (`process`); `evaluate` and `export` create one in their own process.
+`Player` evaluates a policy and a controller, and `TrainerEvaluator` a custom trainer. `BackgroundEvaluator` and
+`finalize` run one in a child process (`process`); `gala evaluate` and `export` create one in their own process.
 """
 
 from __future__ import annotations
 
-import contextlib
-import math
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
@@ -25,7 +22,7 @@ from gala import names
 from gala.errors import CheckpointError, SimulatorError, UsageError
 from gala.plan import RunPlan
 from gala.spec import RunSpec
-from gala_worker.environments import Episode, Simulators
+from gala_worker.environments import Simulators
 from gala_worker.evaluation.checks.batch_dependence import BatchCheck
 from gala_worker.evaluation.checks.blindness import BlindnessCheck
 from gala_worker.evaluation.choice import Traits, choose_evaluation, takes_simulator_seed
@@ -36,19 +33,16 @@ from gala_worker.evaluation.episodes import (
     evaluate,
     make_evaluation_policy,
 )
+from gala_worker.evaluation.match import Listener, Match, Venue
 from gala_worker.evaluation.results.outcomes import (
-    Attempt,
-    EpisodeId,
-    FailedEpisode,
+    MODEL,
     Outcome,
-    PlayedEpisode,
-    require_score,
-    require_tasks,
 )
 from gala_worker.evaluation.results.progress import EvaluationProgress, ProgressCallback
-from gala_worker.evaluation.results.result import EvaluationResult, Mode
-from gala_worker.evaluation.scheduling.scheduler import Context, Job, Scheduler
-from gala_worker.evaluation.scheduling.slots import LocalSlot, Slot, derive_seed, is_batched, make_remote_slots
+from gala_worker.evaluation.results.result import EvaluationResult, Mode, Results
+from gala_worker.evaluation.scheduling.episode_list import Layout, Request
+from gala_worker.evaluation.scheduling.scheduler import Context, Scheduler
+from gala_worker.evaluation.scheduling.slots import LocalSlot, is_batched, make_remote_slots
 from gala_worker.model.flat import FlatState, Schema
 from gala_worker.system.hardware.device import choose_device, configure_torch
 from gala_worker.trainer import FIELD, Task, iter_floats, make_trainer
@@ -62,6 +56,7 @@ class Evaluator(ABC):
 
     modes: ClassVar[tuple[Mode, ...]] = ("greedy", "sampled")
     """The evaluation modes that it supports."""
+    layout = Layout(1)
 
     def __init__(self, flat: FlatState) -> None:
         self._flat = flat
@@ -97,23 +92,19 @@ class Evaluator(ABC):
             raise CheckpointError(f"{list(vector.shape)} parameters do not fit {[self.schema.num_stored]}")
         self._flat.scatter(vector)
 
-    @abstractmethod
     def evaluate(
         self, *, mode: Mode, seed: int, stop: threading.Event | None = None, on_progress: ProgressCallback | None = None
     ) -> EvaluationResult:
-        """Score the loaded parameters. See `episodes.evaluate` for the arguments.
+        """Score the loaded parameters on the episodes that follow from `seed`. Raises as `play` does."""
+        return self.play(Request(self.layout.list_episodes(seed), mode=mode), Listener(stop, on_progress))[MODEL]
 
-        Raises:
-            Interrupted: `stop` was set.
-        """
+    @abstractmethod
+    def play(self, request: Request, listener: Listener, earlier: Sequence[Outcome] = ()) -> Results:
+        """Let the request's players play its episodes. See `Match.play`, also for the errors."""
 
     @abstractmethod
     def close(self) -> None:
         """Release the evaluator's resources."""
-
-
-class _Endless(EvaluationInterrupted):
-    """The first episode has confirmed that episodes never end."""
 
 
 class Player(Evaluator):
@@ -138,34 +129,45 @@ class Player(Evaluator):
         Raises:
             SimulatorError: the environment cannot be made.
         """
-        self._spec, self._episodes, self._endless_steps = spec, episodes, endless_steps
+        self._spec = spec
         traits = Traits.inspect(spec)._replace(is_periodic=context.is_periodic)
         traits = traits._replace(may_fork=traits.may_fork and opens_scene and endless_steps is None)
         choice = choose_evaluation(spec, episodes, traits)
         self._could_be_parallel = choice.could_be_parallel
-        environment = spec.evaluation_environment
-        self._recreates = environment.controller is not None and takes_simulator_seed(environment)
-        """Whether each episode needs a new simulator to have its own seed."""
         self._local = LocalSlot(spec, context.creation_seed)
         self._remote = make_remote_slots(spec, choice.processes, context.creation_seed)
-        self._local.begin(played := _list_played_tasks(context.earlier, choice.tasks))
-        for slot in self._remote if played else ():
-            slot.skip_seeds(len(context.earlier))
-        self._scheduler = Scheduler(spec, self._remote or [self._local], context)
+        earlier = [each for each in context.earlier if each.player == MODEL]
+        self._local.begin(choice.tasks[each.job] if choice.tasks else None for each in earlier)
+        for slot in self._remote:
+            slot.skip_seeds(len(earlier))
+        scheduler = Scheduler(spec, self._remote or [self._local], context)
         open_local = self._local.open_scene if traits.is_batched and opens_scene else self._local.open
         open_task = self._remote[0].open if self._remote else partial(open_local, num=choice.vector_size)
         try:
-            simulators = self._scheduler.open_any(choice.tasks or [None], open_task)
-            self._is_scene = is_batched(simulators)
-            self._tasks = choose_evaluation(spec, episodes, traits._replace(is_batched=self._is_scene)).tasks
-            self._width = self._local.scene_size if self._is_scene else 1 if self._tasks else choice.vector_size
-            """The simulators that step together."""
-            self._has_batches = self._width > 1 or getattr(simulators, "num_agents", 1) > 1
+            simulators = scheduler.open_any(choice.tasks or [None], open_task)
+            is_scene, environment = is_batched(simulators), spec.evaluation_environment
+            tasks = choose_evaluation(spec, episodes, traits._replace(is_batched=is_scene)).tasks
+            width = self._local.scene_size if is_scene else 1 if tasks else choice.vector_size
+            seeds_each = environment.controller is not None and not is_scene
+            recreates = seeds_each and takes_simulator_seed(environment)
+            self.layout = Layout(episodes, tasks, width, is_scene, seeds_each, recreates)
+            self._has_batches = width > 1 or getattr(simulators, "num_agents", 1) > 1
             if spec.supervision and spec.environment.num_processes and not self._has_batches:
-                self._scheduler.penalty = spec.supervision.failure_penalty
+                scheduler.penalty = spec.supervision.failure_penalty
             self.policy = make_evaluation_policy(spec, simulators)
             self._batch_check = BatchCheck(self.policy) if ":" in spec.policy.network else None
             self._blindness = BlindnessCheck(self.policy)
+            play = partial(
+                evaluate,
+                self.policy,
+                environment_id=environment.id,
+                max_episode_steps=endless_steps or MAX_EPISODE_STEPS,
+                with_info=True,
+                as_scene=is_scene,
+                batch_check=self._batch_check,
+                observe=self._blindness.observe,
+            )
+            self._venue = Venue(self.layout, scheduler, self._local, play, endless_steps is not None)
             super().__init__(FlatState(self.policy, self.policy.gossiped_buffers()))
         except BaseException:
             self.close()
@@ -174,158 +176,33 @@ class Player(Evaluator):
     @property
     def simulators(self) -> Simulators:
         """One simulator for each episode, up to `MAX_PARALLEL_EPISODES`, for the caller to step. Made on first use."""
-        return self._local.open(None, count_simulators(self._episodes))
+        return self._local.open(None, count_simulators(self.layout.episodes))
 
-    def evaluate(
-        self,
-        *,
-        mode: Mode,
-        seed: int,
-        stop: threading.Event | None = None,
-        on_progress: ProgressCallback | None = None,
-        earlier: Sequence[Outcome] = (),
-        on_outcome: Callable[[Outcome | Attempt], None] = lambda outcome: None,
-        on_episode: Callable[[PlayedEpisode], None] = lambda episode: None,
-    ) -> EvaluationResult:
-        """Score the loaded parameters. After a failed episode, a new simulator continues with another seed.
-
-        Args:
-            earlier: the episodes of this evaluation that another process has played.
-            on_outcome: called with every attempt and failure, and with each episode of a single simulator.
-            on_episode: called with every episode when it ends. One that is played again has the same `id`.
-        Raises:
-            EvaluationFailed: no episode has succeeded, or a task lacks some.
-            EvaluationInterrupted: `stop` was set.
-        """
-        play = partial(self._play, mode, seed, stop, on_progress, on_episode)
-        if (check := self._batch_check) is None:
-            return replace(play(earlier, on_outcome), blindness=self._blindness.run())
-        result, acted_singly = play(earlier, on_outcome), check.acts_singly
-        check.run()
-        if check.acts_singly and not acted_singly and self._has_batches:
-            result = play((), lambda outcome: None)
-        return replace(result, batch_problem=check.problem)
-
-    def _play(
-        self,
-        mode: Mode,
-        seed: int,
-        stop: threading.Event | None,
-        on_progress: ProgressCallback | None,
-        on_episode: Callable[[PlayedEpisode], None],
-        earlier: Sequence[Outcome],
-        on_outcome: Callable[[Outcome | Attempt], None],
-    ) -> EvaluationResult:
-        environment_id, jobs, began = self._spec.environment.id, self._list_jobs(seed), time.monotonic()
-        for outcome in earlier:
-            jobs[outcome.job].outcomes.append(outcome)
-        self._local.begin(_list_played_tasks(earlier, self._tasks))
-        progress = EvaluationProgress(0, sum(job.episodes for job in jobs))
-
-        def play(slot: Slot, job: Job, seed: int) -> None:
-            # A vector of simulators plays all jobs at once. If that fails, one simulator plays them one by one.
-            is_vector = not self._is_scene and self._width > 1 and not jobs[0].outcomes
-            is_single, batch = not (is_vector or self._is_scene), list[PlayedEpisode]()
-            episodes = self._episodes if is_vector else job.missing
-            if self._is_scene or self._spec.environment.controller is None:
-                play_from(slot, job, seed, episodes, None if is_single else batch, is_own_seed=seed == job.seed)
-            else:
-                # A penalised episode has taken its place, so the next one keeps its seed.
-                is_retry = any(isinstance(each, FailedEpisode) and not each.is_scored for each in job.outcomes[-1:])
-                width = self._width if is_vector else 1
-                for turn, played in enumerate(range(0, episodes, width), job.episodes - job.missing):
-                    own = derive_seed(jobs[0].seed, turn) + job.index if turn else job.seed
-                    num, into = min(width, episodes - played), None if is_single else batch
-                    play_from(slot, job, seed if is_retry else own, num, into, is_own_seed=not is_retry)
-                    is_retry = False
-            for episode in sorted(batch, key=lambda each: each.job):
-                (jobs[episode.job] if is_vector else job).outcomes.append(episode)
-
-        def play_from(
-            slot: Slot, job: Job, seed: int, episodes: int, batch: list[PlayedEpisode] | None, *, is_own_seed: bool
-        ) -> None:
-            """Play episodes after one seeded reset: with all simulators into `batch`, or else with a single one."""
-            last, ended = EvaluationProgress(0), Counter[int]()
-            place = job.index if is_own_seed and not self._tasks else 0
-
-            def report(update: EvaluationProgress) -> None:
-                nonlocal progress, last
-                self._scheduler.check_stop()
-                if batch is None:
-                    job.unfinished = _continue_episode(job.unfinished, last, update)
-                job.is_in_scene = self._is_scene
-                job.has_reset, progress, last = True, progress.advance(last, update), update
-                if on_progress is not None:
-                    on_progress(progress)
-
-            def add(episode: PlayedEpisode) -> None:
-                episode = episode._replace(id=EpisodeId(job.task, seed + episode.job, ended[episode.job]))
-                ended[episode.job] += 1
-                on_episode(episode)
-                if batch is not None:
-                    batch.append(episode)
-                    return
-                is_endless = (
-                    self._endless_steps and episode.is_cut and all(each.missing == each.episodes for each in jobs)
-                )
-                job.outcomes.append(episode._replace(job=job.index))
-                job.last_id = EpisodeId(job.task, seed, ended[0])
-                self._local.count_episode(job.task)
-                on_outcome(job.outcomes[-1])
-                if is_endless:
-                    raise _Endless
-
-            job.last_id = EpisodeId(job.task, seed)
-            on_outcome(Attempt(seed, job.index, job.task))
-            if batch is None:
-                simulators: Simulators = slot.open(job.task, simulator_seed=seed if self._recreates else None)
-            else:
-                simulators = self._local.open(job.task, self._width)
-            evaluate(
-                self.policy,
-                simulators,
-                environment_id=environment_id,
-                episodes=episodes,
-                mode=mode,
-                seed=seed - place,
-                stop=stop,
-                on_progress=report,
-                max_episode_steps=self._endless_steps or MAX_EPISODE_STEPS,
-                on_episode=add,
-                position=(place, count_simulators(self._episodes)) if batch is None else None,
-                with_info=True,
-                as_scene=self._is_scene,
-                batch_check=self._batch_check,
-                observe=self._blindness.observe,
+    def play(self, request: Request, listener: Listener, earlier: Sequence[Outcome] = ()) -> Results:
+        began, check = time.monotonic(), self._batch_check
+        outcomes = Match(self._venue, request, listener).play(earlier)
+        if check is not None:
+            acted_singly = check.acts_singly
+            check.run()
+            if check.acts_singly and not acted_singly and self._has_batches:
+                outcomes = Match(self._venue, request, listener._replace(on_outcome=lambda outcome: None)).play()
+        summarise = partial(EvaluationResult.from_outcomes, self._spec.environment.id, request.mode)
+        results = {who: summarise(each) for who, each in outcomes.items()}
+        if model := results.get(MODEL):
+            results[MODEL] = replace(
+                model,
+                scene_problem=self._local.scene_problem,
+                seconds_in_turn=time.monotonic() - began if self._could_be_parallel and not model.failures else 0.0,
+                batch_problem=check.problem if check else "",
+                blindness="" if check else self._blindness.run(),
             )
+        return results
 
-        def on_failure(outcome: Outcome) -> None:
-            for task in _list_played_tasks([outcome], self._tasks):
-                self._local.count_episode(task)
-            if isinstance(outcome, PlayedEpisode):
-                on_episode(outcome)
-            on_outcome(outcome)
-
-        left_out: dict[int, str] = {}
-        with contextlib.suppress(_Endless):
-            self._scheduler.run(jobs, play, stop, on_failure)
-            left_out = {job.task: job.error for job in jobs if job.task is not None and job.missing}
-        outcomes = [outcome for job in jobs for outcome in job.outcomes]
-        require_score(outcomes or [FailedEpisode(job.seed, job.error, False) for job in jobs])
-        require_tasks(left_out)
-        result = EvaluationResult.from_outcomes(environment_id, mode, outcomes)
-        seconds = time.monotonic() - began if self._could_be_parallel and not result.failures else 0.0
-        return replace(result, scene_problem=self._local.scene_problem, seconds_in_turn=seconds)
-
-    def _list_jobs(self, seed: int) -> list[Job]:
-        episodes, tasks = self._episodes, self._tasks
-        if self._is_scene:
-            quota = episodes + -episodes % self._width
-            return [Job(i, tasks[i] if tasks else None, seed, quota) for i in range(len(tasks) or 1)]
-        if tasks:
-            return [Job(i, task, seed + i, math.ceil(episodes / len(tasks))) for i, task in enumerate(tasks)]
-        num = count_simulators(episodes)
-        return [Job(i, None, seed + i, episodes // num + (i < episodes % num)) for i in range(num)]
+    def restart(self) -> None:
+        """Close the simulators. `play` makes new ones."""
+        for slot in self._remote:
+            slot.stop()
+        self._local.stop()
 
     def close(self) -> None:
         """Close the simulators. The policy stays usable."""
@@ -334,18 +211,6 @@ class Player(Evaluator):
         for slot in self._remote:
             slot.close()
         self._local.stop()
-
-
-def _list_played_tasks(outcomes: Sequence[Outcome], tasks: range) -> list[int | None]:
-    """Return the task of each episode that has ended or failed; None in an evaluation without tasks."""
-    return [tasks[each.job] if tasks else None for each in outcomes]
-
-
-def _continue_episode(episode: Episode | None, before: EvaluationProgress, after: EvaluationProgress) -> Episode | None:
-    """Return a single simulator's episode after a step or a reset; None if it has ended, so that a reset follows."""
-    earned, steps = (episode.return_, episode.steps) if episode else (0.0, 0)
-    is_over = after.ended > before.ended
-    return None if is_over else Episode(earned + after.score - before.score, steps + after.steps - before.steps)
 
 
 class TrainerEvaluator(Evaluator):
@@ -360,10 +225,8 @@ class TrainerEvaluator(Evaluator):
         self._trainer.model.eval()
         super().__init__(flat)
 
-    def evaluate(
-        self, *, mode: Mode, seed: int, stop: threading.Event | None = None, on_progress: ProgressCallback | None = None
-    ) -> EvaluationResult:
-        returns: list[float] = []
+    def play(self, request: Request, listener: Listener, earlier: Sequence[Outcome] = ()) -> Results:
+        stop, on_progress, returns = listener.stop, listener.on_progress, list[float]()
         with torch.no_grad():
             for score in iter_floats("a score of evaluate()", self._trainer.evaluate()):
                 if stop is not None and stop.is_set():
@@ -373,7 +236,9 @@ class TrainerEvaluator(Evaluator):
                     on_progress(EvaluationProgress(len(returns)))
         if not returns:
             raise SimulatorError(f"{FIELD}: evaluate() gave no score; return a number, or several")
-        return EvaluationResult(environment_id=self._name, mode=mode, returns=tuple(returns), episode_steps=())
+        return {
+            MODEL: EvaluationResult(environment_id=self._name, mode=request.mode, returns=(*returns,), episode_steps=())
+        }
 
     def close(self) -> None:
         pass

@@ -2,10 +2,10 @@
 
     caller                                              child
     start()                                             make the evaluator
-                <-- Schema | EvaluationFailed --
-    evaluate()  -- parameters, mode, seed, outcomes --> load the parameters and evaluate them
+                <-- Schema and Layout | EvaluationFailed --
+    play()      -- parameters, request, outcomes -->    load the parameters and play
                 <-- EvaluationProgress, Attempt, PlayedEpisode, FailedEpisode, _Ended ... --
-                <-- EvaluationResult | EvaluationFailed --
+                <-- Results | EvaluationFailed --
     (any time)  <-- None --                             it waits for a simulator, within a timeout of its own
     close()     closes the connection                   close the simulator and exit
 
@@ -33,7 +33,10 @@ from gala.spec import RunSpec
 from gala_worker.environments.creation.readiness import allow_waiting
 from gala_worker.evaluation.episodes import EvaluationInterrupted
 from gala_worker.evaluation.evaluators import Evaluator, Player, make_standalone_evaluator
+from gala_worker.evaluation.match import Listener
 from gala_worker.evaluation.results.outcomes import (
+    CONTROLLER,
+    MODEL,
     Attempt,
     EpisodeId,
     EvaluationFailed,
@@ -45,11 +48,13 @@ from gala_worker.evaluation.results.outcomes import (
     require_tasks,
 )
 from gala_worker.evaluation.results.progress import EvaluationProgress, ProgressCallback, throttle
-from gala_worker.evaluation.results.result import EvaluationResult, Mode
+from gala_worker.evaluation.results.result import EvaluationResult, Mode, Results
+from gala_worker.evaluation.scheduling.episode_list import Layout, Request
 from gala_worker.evaluation.scheduling.retries import Failure, Streak, choose_retry
 from gala_worker.evaluation.scheduling.scheduler import Context, Scheduler
 from gala_worker.evaluation.scheduling.slots import find_start_seconds
 from gala_worker.model.flat import Schema
+from gala_worker.model.guard import Guard
 from gala_worker.system.lifecycle import stop_signals
 from gala_worker.system.processes.child_process import UserCodeChild
 from gala_worker.system.user_code import user_program
@@ -125,6 +130,10 @@ class EvaluationProcess:
         self._child: UserCodeChild | None = None
         self._schema: Schema | None = None
         """The schema of the child's model; None until the child has made its evaluator."""
+        self.guard: Guard | None = None
+        """That of the parameters in later calls."""
+        self.layout = Layout(1)
+        """That of the child's evaluator, after `start`."""
 
     def start(self, stop: threading.Event | None = None, earlier: Sequence[Outcome] = ()) -> Schema:
         """Start the child unless it is running, and return the schema of its model. See `Context` for `earlier`.
@@ -136,7 +145,7 @@ class EvaluationProcess:
         if self._schema is None:
             try:
                 self._child = self._launch(earlier)
-                self._schema = self._receive(stop)
+                self._schema, self.layout = self._receive(stop)
             except EvaluationFailed as error:
                 error.has_stepped = False
                 self.close()
@@ -157,41 +166,54 @@ class EvaluationProcess:
         on_progress: ProgressCallback | None = None,
         on_episode: Callable[[PlayedEpisode], None] = lambda episode: None,
     ) -> EvaluationResult:
-        """Score `parameters`. An episode that kills the child counts as failed, and a new child plays the rest.
+        """Score `parameters` on the episodes that follow from `seed`. Raises as `play` does."""
+        self.start(stop)
+        request = Request(self.layout.list_episodes(seed), mode=mode)
+        return self.play(parameters, request, Listener(stop, on_progress, on_episode))[MODEL]
+
+    def play(self, parameters: Parameters, request: Request, listener: Listener) -> Results:
+        """Call `Evaluator.play`. An episode that kills the child counts as failed, and a new child plays the rest.
 
         Raises:
-            EvaluationFailed: no episode has succeeded, or the child hangs or cannot be started.
+            EvaluationFailed: none of the model's episodes has succeeded, or the child hangs or cannot be started.
             EvaluationInterrupted: `stop` was set.
         """
         outcomes: list[Outcome] = []
-        streak, is_over, attempt = Streak(), False, Attempt(seed, 0)
+        streak, is_over, attempt = Streak(), False, Attempt(request.episodes[0][0].seed, 0)
         while not is_over:
-            self.start(stop, outcomes)
+            self.start(listener.stop, outcomes)
             assert self._child is not None
             try:
-                self._child.send((parameters, mode, seed, outcomes))
-                while not isinstance(message := self._receive(stop), EvaluationResult):
+                self._child.send((parameters, self.guard, request, outcomes))
+                while not isinstance(message := self._receive(listener.stop), dict):
                     if isinstance(message, EvaluationProgress):
-                        if on_progress is not None:
-                            on_progress(message)
+                        if listener.on_progress is not None:
+                            listener.on_progress(message)
                     elif isinstance(message, _Ended):
-                        on_episode(message.episode)
+                        listener.on_episode(message.episode)
                     elif isinstance(message, Attempt):
                         attempt = message
                     else:
                         outcomes.append(message)
-                        streak = Streak() if isinstance(message, PlayedEpisode) else streak
+                        streak = Streak() if isinstance(message, PlayedEpisode) and message.player == MODEL else streak
                 return message
-            except _ChildDied as error:
-                if self._spec.trainer is not None:
+            except (_ChildDied, EvaluationHung) as error:
+                failed = FailedEpisode(attempt.seed, str(error), job=attempt.job, player=attempt.player, is_fatal=True)
+                failed = failed._replace(id=EpisodeId(attempt.task, attempt.seed))
+                if attempt.player == CONTROLLER:
+                    outcomes.append(failed)
+                    attempt = attempt._replace(player=MODEL)
+                    continue
+                if self._spec.trainer is not None or isinstance(error, EvaluationHung):
                     raise
                 log.warning("the evaluation episode with seed %d failed: %s", attempt.seed, error)
-                failed = FailedEpisode(attempt.seed, str(error), job=attempt.job, earned=0.0)
-                outcomes.append(failed._replace(id=EpisodeId(attempt.task, attempt.seed)))
+                outcomes.append(failed._replace(earned=0.0))
                 _, streak, is_over = choose_retry(Failure("death"), streak)
-        require_score(outcomes)
+        by_player = {who: [each for each in outcomes if each.player == who] for who in (MODEL, *request.players)}
+        require_score(by_player[MODEL])
         require_tasks({} if attempt.task is None else {attempt.task: failed.error})
-        return EvaluationResult.from_outcomes(self._spec.environment.id, mode, outcomes)
+        summarise = partial(EvaluationResult.from_outcomes, self._spec.environment.id, request.mode)
+        return {who: summarise(by_player[who]) for who in request.players}
 
     def close(self, timeout_seconds: float = CLOSE_SECONDS) -> None:
         """Let the child close its simulator, and kill it if it is still starting or takes longer than the timeout."""
@@ -251,12 +273,14 @@ def _serve(
         with _send_errors():
             context = Context(is_periodic, on_wait, waits, earlier, seed)
             evaluator = make_standalone_evaluator(spec, spec.evaluation.episodes, context=context, **options)
-            send_to_parent(stack.enter_context(evaluator).schema)
+            send_to_parent((stack.enter_context(evaluator).schema, evaluator.layout))
             while True:
                 _answer(evaluator, *receive_from_parent())
 
 
-def _answer(evaluator: Evaluator, parameters: Parameters, mode: Mode, seed: int, earlier: list[Outcome]) -> None:
+def _answer(
+    evaluator: Evaluator, parameters: Parameters, guard: Guard | None, request: Request, earlier: list[Outcome]
+) -> None:
     with _send_errors():
         if isinstance(parameters, Tensor):
             evaluator.load_vector(parameters)
@@ -264,11 +288,10 @@ def _answer(evaluator: Evaluator, parameters: Parameters, mode: Mode, seed: int,
             raise CheckpointError(f"the model is of another network than the evaluation's: {difference}")
         else:
             evaluator.load(parameters)
-        options: dict[str, Any] = {"on_progress": _thin_out(send_to_parent)}
         if isinstance(evaluator, Player):
-            options |= {"earlier": earlier, "on_outcome": send_to_parent}
-            options["on_episode"] = lambda episode: send_to_parent(_Ended(episode))
-        send_to_parent(evaluator.evaluate(mode=mode, seed=seed, **options))
+            evaluator.policy.set_guard(guard)
+        listener = Listener(None, _thin_out(send_to_parent), lambda each: send_to_parent(_Ended(each)), send_to_parent)
+        send_to_parent(evaluator.play(request, listener, earlier))
 
 
 @contextlib.contextmanager

@@ -246,7 +246,7 @@ class _ParameterTarget(Evaluator):
         else:
             super().__init__(FlatState(predictor.policy, predictor.policy.gossiped_buffers()))
 
-    def evaluate(self, **options: Any) -> NoReturn:
+    def play(self, *arguments: Any, **options: Any) -> NoReturn:
         raise TypeError("a predictor has no simulators to evaluate in")
 
     def close(self) -> None:

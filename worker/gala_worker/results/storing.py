@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 from gala import names, storage
 from gala.algorithms import ALGORITHMS
 from gala.errors import SupersededError, describe_exception
-from gala.formats import model_card, worker_status
+from gala.formats import model_card, traces, worker_status
 from gala.plan import RunPlan
 from gala.spec.checks.former_defaults import list_changed_defaults
 from gala.support.safe_json import at, count, json_file
@@ -34,7 +34,7 @@ T = TypeVar("T")
 
 MODEL: Final = f"{names.FINAL_DIRECTORY}/{names.MODEL_FILE}"
 CARD: Final = f"{names.FINAL_DIRECTORY}/{names.CARD_FILE}"
-RESULT_FILES: Final = (MODEL, CARD)
+RESULT_FILES: Final = (MODEL, traces.PATH, CARD)
 """In the order of storing."""
 RECORD_FILES: Final = (names.SPEC_FILE, names.CONVENTIONS_FILE, names.PLAN_FILE, names.RUN_FILE)
 """Stored once the learners no longer write them. run.json is last, since it marks the run as finished."""

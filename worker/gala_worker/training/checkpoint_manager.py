@@ -94,11 +94,14 @@ class CheckpointManager:
         self._is_evaluation_due = False
         self._saved_at, self._saved_steps = time.monotonic(), 0
         metrics.expect("checkpoint")
+        environment = plan.spec.environment
+        compared = plan.spec.learners * environment.simulators if environment.controller else 0
         self._make_evaluator = partial(
             BackgroundEvaluator,
             schema_hash=flat.schema.hash,
-            # All ranks evaluate on the same episodes, so that scores compare. The final evaluation uses other ones.
-            seed=evaluation_seed(plan) + MAX_PARALLEL_EPISODES,
+            # All ranks evaluate on the same episodes, so that scores compare. The final evaluation uses other ones,
+            # also in a comparison on many tasks or a scene.
+            seed=evaluation_seed(plan) + max(MAX_PARALLEL_EPISODES, compared),
             on_result=self._on_evaluation,
             on_failure=lambda reason: self._report_error(complaints.EVALUATION_FAILED, f"evaluation failed: {reason}"),
             device=flat.vector.device,

@@ -79,8 +79,7 @@ class SafeVectorEnv(VectorEnv[Any, Any, Any]):
         if not on_device:
             observations = self._conform(observations, terminated & last, last)
         reduced = self._read_masks(infos, last)
-        if self._tally.accumulates:
-            self._tally.add(infos, valid=~self._resetting, restarted=restarted)
+        self.on_step(infos, restarted)
         self._resetting = last
         if rows := np.flatnonzero(ended).tolist():
             reduced[NUMBERS_KEY] = dict(zip(rows, self._tally.finish(infos, rows, restarted=restarted), strict=True))
@@ -93,6 +92,11 @@ class SafeVectorEnv(VectorEnv[Any, Any, Any]):
                 with suppress(SimulatorError):  # a terminal observation may be anything
                     reduced[LAST_KEY] = self._read_final_observations(infos, ended, ended, on_device)
         return observations, rewards, terminated, truncated, reduced
+
+    def on_step(self, infos: Any, restarted: Flags | None) -> None:
+        """Take the environment's own `infos` of a step, which has `restarted` these rows."""
+        if self._tally.accumulates:
+            self._tally.add(infos, valid=~self._resetting, restarted=restarted)
 
     def render(self) -> Any:
         return self.vector.render()

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 import gymnasium
 import numpy.typing as npt
@@ -18,6 +18,8 @@ from gala_worker.environments.pool.process import Limits, Request
 from gala_worker.environments.pool.supervisor import Supervisor
 from gala_worker.environments.pool.worker import create, encode
 from gala_worker.environments.vector import VectorSimulators
+
+T = TypeVar("T")
 
 
 class RemoteSimulator(WithoutAttributes):
@@ -70,13 +72,18 @@ class RemoteSimulator(WithoutAttributes):
 
     def may_use_torch_seed(self, seed: int) -> bool:
         """See `VectorSimulators.may_use_torch_seed`."""
-        self._process.submit(Request("apply", encode("apply", VectorSimulators.may_use_torch_seed, seed)))
-        self._wait()
-        return bool(self._process.result)
+        return self.apply_to_one(VectorSimulators.may_use_torch_seed, seed)
 
-    def step(self, actions: npt.NDArray[Any]) -> Transition:
-        """See `Simulators.step`."""
-        self._process.submit(Request("play", encode("play", actions)))
+    def apply_to_one(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Return `function(simulators, *arguments)`, which is called in the simulator's process."""
+        self._process.submit(Request("apply", encode("apply", function, *arguments)))
+        self._wait()
+        result: T = self._process.result
+        return result
+
+    def step(self, actions: npt.NDArray[Any] | None, controlled: Flags | None = None) -> Transition:
+        """See `VectorSimulators.step`."""
+        self._process.submit(Request("play", encode("play", actions, controlled)))
         self._wait()
         step: Transition
         step, episodes = self._process.result

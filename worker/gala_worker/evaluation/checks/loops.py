@@ -8,15 +8,11 @@ checked, because their observations need not show their state: a constant one ma
 from __future__ import annotations
 
 import zlib
-from typing import Final
 
 import numpy as np
 
 from gala_worker.environments.base import Flags, Transition
-
-LOOP_STEPS: Final = 1_000
-"""Steps in a row without a reward or a new observation after which an episode is stuck. In Atari that is over a minute,
-much longer than the pauses of a game."""
+from gala_worker.evaluation.results.result import LOOP_STEPS
 
 
 class LoopDetector:

@@ -13,9 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from torch import Tensor
-
-from gala.formats import comparison, limits, model_card, simulator_restarts, worker_status
+from gala.formats import comparison, model_card, simulator_restarts, traces, worker_status
 from gala.formats.notices import Kind, Notice, parse_notice
 from gala.plan import RunPlan
 from gala.scores import format_score
@@ -23,18 +21,23 @@ from gala.support.safe_json import number
 from gala_worker.checkpointing.model_file import Model
 from gala_worker.evaluation.evaluators import evaluation_modes
 from gala_worker.evaluation.final import agreement, controller, verdict
+from gala_worker.evaluation.final.pairing import OnEpisode, play_pairs
+from gala_worker.evaluation.final.traces import select_traces
+from gala_worker.evaluation.match import Listener
 from gala_worker.evaluation.models.loading import evaluation_seed, find_endless_steps
 from gala_worker.evaluation.process import EvaluationHung, EvaluationProcess, can_fork
-from gala_worker.evaluation.results.outcomes import EpisodeId, EvaluationFailed, PlayedEpisode
+from gala_worker.evaluation.results.outcomes import CONTROLLER, MODEL, EvaluationFailed, PlayedEpisode
 from gala_worker.evaluation.results.progress import EvaluationProgress, throttle
-from gala_worker.evaluation.results.result import EvaluationResult, Mode
+from gala_worker.evaluation.results.result import EndedEpisodes, EvaluationResult, Mode, Results
+from gala_worker.evaluation.scheduling.episode_list import Request
 from gala_worker.observability import servers
+from gala_worker.observability.correction_record import make_guard
 
 UNFINISHED: Final = "the evaluation did not finish"
 SAVED_EPISODES: Final = 10
 SAVE_SECONDS: Final = 0.5
 """The card is saved after each of a pass's first `SAVED_EPISODES`. Later ones are collected for this long."""
-FINAL, BEST, CONTROLLER = "final model", "best intermediate model", "controller"
+FINAL, BEST = "final model", "best intermediate model"
 
 
 class FinalScores:
@@ -56,38 +59,25 @@ class FinalScores:
         self._results: dict[Mode, EvaluationResult] = {}
         self._can_continue = True
 
-    def add(self, tensors: Mapping[str, Tensor], best: Model | None, threads: int) -> list[Notice]:
-        """Score the final model's `tensors`, and return the notices."""
+    def add(self, model: Model, best: Model | None, threads: int) -> list[Notice]:
+        """Score the final `model`, and return the notices."""
         spec, endless_steps = self._spec, find_endless_steps(self._run_dir, self._plan)
-        start = partial(EvaluationProcess, threads=threads, endless_steps=endless_steps, fork=can_fork())
-        self._compare(None, UNFINISHED)
-        with closing(start(spec)) as process:
-            self._add_models(process, tensors, best)
-            self._compare(None, UNFINISHED)
+        self._card |= controller.compare(spec, None, None, UNFINISHED)
+        with closing(EvaluationProcess(spec, threads=threads, endless_steps=endless_steps, fork=can_fork())) as process:
+            self._add_models(process, model, best)
+            if "greedy" in self._results:
+                self._notices[:0] = verdict.list_notices(self._card)
+            else:
+                self._card |= controller.compare(spec, None, None, "the final model has no score")
             self._save()  # closing may hang
-        if spec.trainer is not None:
-            self._compare(None, "a custom trainer's score has no episodes that the controller could play")
-        elif "greedy" not in self._results:
-            self._compare(None, "the final model has no score")
-        elif spec.environment.controller is not None:
-            # In a new process, since the model's evaluation may hold the only licence, or have changed shared state.
-            with closing(start(controller.make_controller_spec(spec, spec.evaluation.episodes))) as process:
-                try:
-                    self._compare(self._play(process, CONTROLLER, "greedy", tensors))
-                except EvaluationFailed as error:
-                    self._compare(None, f"the controller has no score: {error}")
-                self._save()
-        if "greedy" in self._results:
-            self._notices[:0] = verdict.list_notices(self._card)
-        self._save()
         return self._notices
 
-    def _add_models(self, process: EvaluationProcess, tensors: Mapping[str, Tensor], best: Model | None) -> None:
+    def _add_models(self, process: EvaluationProcess, model: Model, best: Model | None) -> None:
         card, results = self._card, self._results
         for mode in evaluation_modes(self._spec):
-            if (result := self._score(process, FINAL, mode, tensors)) is not None:
+            if (result := self._score(process, FINAL, mode, model)) is not None:
                 results[mode] = result
-                card["evaluation"][mode] = result.document()
+                card["evaluation"][mode] = result.document(by_episode=mode == "greedy")
                 self._notices += filter(None, itertools.starmap(parse_notice, result.describe_problems().items()))
                 shared = filter(result.servers.get, result.servers)
                 self._notices += (Notice(Kind.SHARED_SERVER, servers.describe_shared(server)) for server in shared)
@@ -98,18 +88,16 @@ class FinalScores:
         self._notices += agreement.check_modes(results.get("greedy"), sampled)
         if best is not None and "greedy" in results:
             # The best of many noisy scores is biased upwards, so compare on the final model's episodes.
-            result, final = self._score(process, BEST, "greedy", best.tensors), results["greedy"]
+            result, final = self._score(process, BEST, "greedy", best), results["greedy"]
             if result and result.mean_return > final.mean_return:
                 card["best"] = {**best.record, "evaluation": result.document()}
 
-    def _score(
-        self, process: EvaluationProcess, player: str, mode: Mode, tensors: Mapping[str, Tensor]
-    ) -> EvaluationResult | None:
+    def _score(self, process: EvaluationProcess, player: str, mode: Mode, model: Model) -> EvaluationResult | None:
         """Return a model's score; None after a failure, which the card then has."""
         if not self._can_continue:
             return None
         try:
-            result = self._play(process, player, mode, tensors)
+            results = self._play(process, player, mode, model)
         except EvaluationFailed as error:
             if mode == "greedy" and not self._card["evaluation"]:
                 self._card[worker_status.EVALUATION_ERROR] = str(error)
@@ -117,70 +105,75 @@ class FinalScores:
                 self._notices.append(Notice(Kind.GENERAL, f"no score for the {self._name(player, mode)}: {error}"))
             self._can_continue = error.has_stepped and not isinstance(error, EvaluationHung)
             return None
-        if result.blindness and (player, mode) == (FINAL, "greedy"):
+        result = results[MODEL]
+        if (player, mode) != (FINAL, "greedy"):
+            return result
+        if result.blindness:
             score = format_score(result.mean_return)
             self._card[worker_status.EVALUATION_ERROR] = f"it returns {score}, and {result.blindness}"
             self._can_continue = False
             return None
+        why = "a custom trainer's score has no episodes that the controller could play" if self._spec.trainer else ""
+        self._card |= controller.compare(self._spec, result, other := results.get(CONTROLLER), why)
+        if other and (episodes := select_traces(self._spec.evaluation.limits or (), result, other)):
+            self._card[traces.SHA256] = traces.write_traces(self._run_dir, episodes)
         return result
 
     def _name(self, player: str, mode: Mode) -> str:
-        return f"{player}, {mode}" if player != CONTROLLER and len(evaluation_modes(self._spec)) > 1 else player
+        return f"{player}, {mode}" if len(evaluation_modes(self._spec)) > 1 else player
 
-    def _play(
-        self, process: EvaluationProcess, player: str, mode: Mode, tensors: Mapping[str, Tensor]
-    ) -> EvaluationResult:
-        """Play one pass. Raises: EvaluationFailed."""
-        label = {"mode": mode} | ({"player": player} if player == CONTROLLER else {})
-        self._progress({"event": "evaluating", **label, "episodes": self._spec.evaluation.episodes})
-        show = throttle(self._progress_seconds, partial(self._show, self._name(player, mode)))
-        ended: dict[EpisodeId, PlayedEpisode] = {}
-        planned, saved, due = self._spec.evaluation.episodes, 0, 0.0
+    def _play(self, process: EvaluationProcess, player: str, mode: Mode, model: Model) -> Results:
+        """Play one pass; the first together with the controller. Raises: EvaluationFailed."""
+        spec, seed = self._spec, evaluation_seed(self._plan)
+        is_paired = (player, mode) == (FINAL, "greedy") and spec.environment.controller and not spec.trainer
+        process.guard = make_guard(model.record, trained=True) if spec.environment.corrected else None
+        self._progress({"event": "evaluating", "mode": mode, "episodes": spec.evaluation.episodes})
+        name = f"{player} and controller" if is_paired else self._name(player, mode)
+        show = throttle(self._progress_seconds, partial(self._show, name))
+        so_far, due = EndedEpisodes(spec.environment.id, mode), 0.0
 
-        def on_progress(update: EvaluationProgress) -> None:
-            nonlocal planned, saved, due
-            planned = update.episodes or planned
-            if saved < len(ended) and player != BEST and (len(ended) <= SAVED_EPISODES or time.monotonic() >= due):
-                so_far = EvaluationResult.from_outcomes(self._spec.environment.id, mode, list(ended.values()))
-                self._save_partial(player, so_far, planned)
-                saved, due = len(ended), time.monotonic() + SAVE_SECONDS
-            show(update)
+        def on_episode(episode: PlayedEpisode) -> None:
+            nonlocal due
+            if (so_far.add(episode) <= SAVED_EPISODES or time.monotonic() >= due) and player != BEST:
+                planned = sum(map(len, process.layout.list_episodes(seed)))
+                self._save_partial(so_far.summarise(), planned)
+                due = time.monotonic() + SAVE_SECONDS
 
+        def play(request: Request, on_episode: OnEpisode) -> Results:
+            return process.play(model.tensors, request, Listener(None, show, on_episode))
+
+        results: Results
         try:
-            result = process.evaluate(
-                tensors,
-                mode=mode,
-                seed=evaluation_seed(self._plan),
-                on_progress=on_progress,
-                on_episode=lambda episode: ended.update({episode.id: episode}),
-            )
+            if is_paired:
+                process.start()
+                results = play_pairs(play, process.close, process.layout, mode=mode, seed=seed, on_episode=on_episode)
+            else:
+                results = {
+                    MODEL: process.evaluate(
+                        model.tensors, mode=mode, seed=seed, on_progress=show, on_episode=on_episode
+                    )
+                }
         except EvaluationFailed as error:
-            self._progress({"event": "failed", **label, "reason": str(error)})
+            self._progress({"event": "failed", "mode": mode, "reason": str(error)})
             raise
-        result = result.excuse_crashes(number(self._card, simulator_restarts.KEY, simulator_restarts.CHANCE_RATE))
-        self._progress({"event": "evaluated", **result.document(), **label})
-        return result
+        chance_rate = number(self._card, simulator_restarts.KEY, simulator_restarts.CHANCE_RATE)
+        results[MODEL] = results[MODEL].excuse_crashes(chance_rate)
+        self._progress({"event": "evaluated", **results[MODEL].document()})
+        return results
 
     def _show(self, name: str, update: EvaluationProgress) -> None:
         self._progress({"event": "playing", "words": f"{name}: {update.description}"})
 
-    def _compare(self, result: EvaluationResult | None, error: str = "") -> None:
-        if rows := controller.measure_limits(self._spec, self._results.get("greedy"), result):
-            self._card[limits.KEY] = rows
-        if self._spec.environment.controller is not None:
-            self._card[comparison.KEY] = controller.compare(self._spec, self._results.get("greedy"), result, error)
-
-    def _save_partial(self, player: str, so_far: EvaluationResult, planned: int) -> None:
+    def _save_partial(self, so_far: Results, planned: int) -> None:
         """Save the episodes of an unfinished pass, apart from the scores, so that no reader takes them for one."""
-        part = f"{len(so_far.returns):,} of {planned:,} episodes"
-        if player == CONTROLLER:
-            self._compare(so_far, f"{UNFINISHED}: the controller has played {part}")
-            self._save()
+        if (model := so_far.get(MODEL)) is None:
             return
-        keys: dict[str, Any] = {model_card.PARTIAL: so_far.document() | {"plannedEpisodes": planned}}
-        if so_far.mode == "greedy":
-            score = format_score(so_far.mean_return)
-            keys[worker_status.EVALUATION_ERROR] = f"{UNFINISHED}; the partial mean return is {score}, over {part}"
+        keys: dict[str, Any] = {model_card.PARTIAL: model.document() | {"plannedEpisodes": planned}}
+        if model.mode == "greedy":
+            part = f"{format_score(model.mean_return)}, over {len(model.returns):,} of {planned:,} episodes"
+            keys[worker_status.EVALUATION_ERROR] = f"{UNFINISHED}; the partial mean return is {part}"
+        if CONTROLLER in so_far:
+            keys[comparison.KEY] = controller.compare(self._spec, model, so_far[CONTROLLER], UNFINISHED)[comparison.KEY]
         self._save_card(self._notices, keys)
 
     def _save(self) -> None:

@@ -1,14 +1,18 @@
-"""The outcomes of evaluation episodes, and the summary of `is_success` and `info` that training shares."""
+"""The outcomes of evaluation episodes."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from gala.errors import GalaError, RunError, describe_exception
 from gala_worker.environments import Episode
+from gala_worker.environments.creation.control.recorder import Trace
 
+Who = Literal["model", "controller"]
+MODEL: Final = "model"
+CONTROLLER: Final = "controller"
 MAX_ERROR_LENGTH = 400
 MAX_LISTED_TASKS = 16
 
@@ -36,6 +40,8 @@ class PlayedEpisode(NamedTuple):
     id: EpisodeId = EpisodeId()
     start: int | None = None
     """A checksum of its first observation, if that is known."""
+    player: Who = MODEL
+    trace: Trace | None = None
 
 
 class FailedEpisode(NamedTuple):
@@ -53,6 +59,9 @@ class FailedEpisode(NamedTuple):
     steps: int | None = None
     """Its steps before the one that failed, if they are known."""
     id: EpisodeId | None = None
+    player: Who = MODEL
+    is_fatal: bool = False
+    """Whether it has hung, or has cost a process or a scene. A controller then plays no more."""
 
 
 class Attempt(NamedTuple):
@@ -61,6 +70,7 @@ class Attempt(NamedTuple):
     seed: int
     job: int
     task: int | None = None
+    player: Who = MODEL
 
 
 Outcome = PlayedEpisode | FailedEpisode

@@ -14,20 +14,31 @@ from gala import scores
 from gala.formats.notices import Kind
 from gala.support.safe_json import number
 from gala_worker.environments.creation import connections
-from gala_worker.evaluation.checks.loops import LOOP_STEPS
-from gala_worker.evaluation.results.outcomes import EpisodeId, FailedEpisode, Outcome, PlayedEpisode, select_counted
+from gala_worker.evaluation.results.outcomes import (
+    EpisodeId,
+    FailedEpisode,
+    Outcome,
+    PlayedEpisode,
+    Who,
+    select_counted,
+)
 from gala_worker.observability.episode_summaries import summarise_info
 
 Mode = Literal["greedy", "sampled"]
 """greedy takes the most probable action; sampled draws from the policy, as in training."""
 
 ENDLESS_REMEDY: Final = "if episodes never end, give them a time limit with spec.environment.kwargs.max_episode_steps"
+LOOP_STEPS: Final = 1_000
+"""Steps in a row without a reward or a new observation after which an episode is stuck. In Atari that is over a minute,
+much longer than the pauses of a game."""
 CHANCE_ERRORS: Final = 3.0
 MAX_LISTED_FAILURES: Final = 10
 SLOW_SECONDS: Final = 60.0
 """The time of an evaluation in turn above which a notice names the faster way."""
 MAX_LISTED_RETURNS: Final = 10_000
 """The most returns in a JSON document, whose readers limit its size. Only the largest scenes play more episodes."""
+MAX_LISTED_NUMBERS: Final = 5_000
+"""The most seeds and `info` values, which are those of the first episodes."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -41,10 +52,12 @@ class EvaluationResult:
     episode_steps: tuple[int, ...]
     """The length of each episode; empty if a custom trainer produced the scores."""
     episode_ids: tuple[EpisodeId, ...] = field(default=(), compare=False)
+    infos: tuple[Mapping[str, float], ...] = field(default=(), compare=False, repr=False)
+    """`Episode.info` of each episode; empty for one that did not end."""
     played: tuple[PlayedEpisode, ...] = field(default=(), compare=False, repr=False)
     """The episodes that ended, whether they count or not."""
     info_summary: Mapping[str, Any] = field(default_factory=dict, hash=False)
-    """`successRate` and `info`, where the environment reports them; see `outcomes.summarise_info`."""
+    """`successRate` and `info`, where the environment reports them; see `summarise_info`."""
     failures: tuple[FailedEpisode, ...] = ()
     """The episodes that failed without `spec.supervision.failurePenalty`. Others were played in their place."""
     crashed_episodes: int = 0
@@ -78,6 +91,7 @@ class EvaluationResult:
             returns=(*(each.episode.return_ for each in played), *(min(each.earned or 0.0, worst) for each in crashed)),
             episode_steps=(*(each.episode.steps for each in played), *(each.steps or 0 for each in crashed)),
             episode_ids=(*(each.id for each in played), *(each.id or EpisodeId(None, each.seed) for each in crashed)),
+            infos=(*(each.episode.info for each in played), *({} for _ in crashed)),
             played=ended,
             info_summary=summarise_info((each.episode for each in played), len(crashed)),
             crashed_episodes=len(crashed),
@@ -92,7 +106,8 @@ class EvaluationResult:
         if not self.crashed_episodes:
             return self
         ended = self.from_outcomes(self.environment_id, self.mode, self.played)
-        fields = {name: getattr(ended, name) for name in ("returns", "episode_steps", "episode_ids", "cut_episodes")}
+        names = "returns", "episode_steps", "episode_ids", "infos", "cut_episodes"
+        fields = {name: getattr(ended, name) for name in names}
         return replace(self, **fields, crashed_episodes=0)
 
     def excuse_crashes(self, chance_rate: float | None) -> EvaluationResult:
@@ -121,7 +136,7 @@ class EvaluationResult:
         """The score on a scale of 0 (random) to 1 (human); None without reference scores."""
         return scores.human_normalised(self.environment_id, self.mean_return)
 
-    def document(self) -> dict[str, Any]:
+    def document(self, *, by_episode: bool = False) -> dict[str, Any]:
         """Return the result as JSON, for metrics.jsonl and the model card. Non-finite scores become None."""
         listed_returns = self.returns
         if len(listed_returns) > MAX_LISTED_RETURNS:
@@ -136,6 +151,11 @@ class EvaluationResult:
             "humanNormalised": number(self.human_normalised),
             **self.info_summary,
         }
+        if by_episode and self.infos and len(self.returns) <= MAX_LISTED_RETURNS:
+            keys = dict.fromkeys(key for info in self.infos for key in info)
+            listed_infos = self.infos[: MAX_LISTED_NUMBERS // (1 + len(keys))]
+            document["seeds"] = [each.seed for each in self.episode_ids[: len(listed_infos)]]
+            document["infoByEpisode"] = {key: [number(info.get(key)) for info in listed_infos] for key in keys}
         if self.failures:
             document["failedEpisodes"] = len(self.failures)
             listed = self.failures[:MAX_LISTED_FAILURES]
@@ -185,3 +205,26 @@ class EvaluationResult:
                 f"loop and were cut after {LOOP_STEPS:,} repeated steps without a reward; their returns count"
             )
         return problems
+
+
+Results = dict[Who, EvaluationResult]
+
+
+class EndedEpisodes:
+    """The episodes of an unfinished evaluation. One that is played again replaces the earlier one."""
+
+    def __init__(self, environment_id: str, mode: Mode) -> None:
+        self._environment_id, self._mode = environment_id, mode
+        self._episodes: dict[Who, dict[EpisodeId, PlayedEpisode]] = {}
+
+    def add(self, episode: PlayedEpisode) -> int:
+        """Add an episode, and return the number of its player's."""
+        self._episodes.setdefault(episode.player, {})[episode.id] = episode
+        return len(self._episodes[episode.player])
+
+    def summarise(self) -> Results:
+        """Return the results of the players that have ended one."""
+        return {
+            who: EvaluationResult.from_outcomes(self._environment_id, self._mode, [*episodes.values()])
+            for who, episodes in self._episodes.items()
+        }

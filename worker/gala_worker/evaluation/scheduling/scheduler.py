@@ -1,9 +1,8 @@
-"""The order and the seeds of an evaluation's episodes, and the wait for its servers.
+"""The order and the retries of an evaluation's episodes, and the wait for its servers.
 
-A job is a seed and a number of episodes. There is one for each task (a value of `dense_simulator_index`), or else up to
-`MAX_PARALLEL_EPISODES`. A slot is a place for a simulator: this process, or a worker process. The jobs are divided
-among the slots round-robin. A job's seed does not depend on its slot, so the scores do not depend on their number.
-In a run with a controller, each episode has a seed of its own, so that it does not depend on the earlier ones' actions.
+A job is a part of the list of episodes (`episode_list`). A slot is a place for a simulator: this process, or a worker
+process. The jobs are divided among the slots round-robin. A job's seeds do not depend on its slot, so the scores do not
+depend on their number.
 
 After a failure, `choose_retry` says how to continue. Jobs whose server does not answer are put off until all others
 have ended, so that all servers are waited for at once.
@@ -26,7 +25,15 @@ from gala_worker.environments import Episode, Simulators
 from gala_worker.environments.creation import readiness
 from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.evaluation.episodes import MAX_PARALLEL_EPISODES, EvaluationInterrupted
-from gala_worker.evaluation.results.outcomes import EpisodeId, FailedEpisode, Outcome, PlayedEpisode, describe_error
+from gala_worker.evaluation.results.outcomes import (
+    MODEL,
+    EpisodeId,
+    FailedEpisode,
+    Outcome,
+    PlayedEpisode,
+    Who,
+    describe_error,
+)
 from gala_worker.evaluation.scheduling.retries import (
     MAX_FAILURES_IN_A_ROW,
     MAX_TIMEOUTS_IN_A_ROW,
@@ -60,13 +67,16 @@ class Context(NamedTuple):
 
 @dataclass(eq=False)
 class Job:
-    """The episodes that follow from one seed."""
+    """The episodes that one simulator or scene plays in turn."""
 
     index: int
-    task: int | None
-    seed: int
-    episodes: int
+    planned: Sequence[EpisodeId]
+    players: tuple[Who, ...]
     outcomes: list[Outcome] = field(default_factory=list)
+    """The model's, and the failures to start a simulator."""
+    of_controller: list[Outcome] = field(default_factory=list)
+    reports: int = 0
+    """The resets and steps that have succeeded."""
     has_reset: bool = False
     """Whether the present attempt has reset its simulator."""
     error: str = ""
@@ -79,10 +89,28 @@ class Job:
     """Whether the attempt is stepping a scene, all of whose episodes a failure takes."""
     is_skipped: bool = False
 
+    def __post_init__(self) -> None:
+        self.task, self.seed, _ = self.planned[0]
+
     @property
     def missing(self) -> int:
-        """The episodes that are still to be played."""
-        return max(0, self.episodes - sum(isinstance(each, PlayedEpisode) for each in self.outcomes))
+        """The episodes that are still to be played, by all players."""
+        return sum(map(self.count_missing, self.players))
+
+    def get_outcomes(self, who: Who) -> list[Outcome]:
+        return self.outcomes if who == MODEL else self.of_controller
+
+    def count_played(self, who: Who) -> int:
+        """Return the episodes that need not be played again. The controller's failed ones are not replaced."""
+        return sum(who != MODEL or isinstance(each, PlayedEpisode) for each in self.get_outcomes(who))
+
+    def count_missing(self, who: Who) -> int:
+        return max(0, len(self.planned) - self.count_played(who)) if who in self.players else 0
+
+    def find_failed_start(self, episode: EpisodeId) -> FailedEpisode | None:
+        """Return the failure of the simulator to begin this episode, if there was one."""
+        failures = (each for each in self.outcomes if isinstance(each, FailedEpisode))
+        return next((each for each in failures if each.id == episode and each.earned is None), None)
 
 
 Play = Callable[[Slot, Job, int], None]

@@ -1,8 +1,9 @@
-"""The wrappers in which a controller plays, or in which a policy corrects it."""
+"""The wrappers that keep a controller beside each simulator. It runs only when it is corrected, or asked to play."""
 
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import cached_property
 from typing import Any
 
 import gymnasium
@@ -10,19 +11,21 @@ import numpy as np
 from gymnasium.vector import AutoresetMode
 
 from gala.errors import SimulatorError
-from gala.spec import Controller, Environment
+from gala.spec import Environment
+from gala_worker.environments.base import Flags
 from gala_worker.environments.creation.batched import SafeVectorEnv
 from gala_worker.environments.creation.control.controller import FIELD, DeclaredController, RunningController
 from gala_worker.environments.creation.control.correction import Correction
+from gala_worker.environments.creation.control.recorder import Recorder
 from gala_worker.environments.creation.games import is_game
 from gala_worker.environments.creation.native import NativeEnv, select_row, stack_rows
 from gala_worker.environments.creation.single import check_spaces
 from gala_worker.environments.spaces.masks import MASK_KEY
-from gala_worker.environments.spaces.tensors import to_host
+from gala_worker.environments.spaces.tensors import select_action
 
 
 def add_controller(env: gymnasium.Env[Any, Any], environment: Environment) -> gymnasium.Env[Any, Any]:
-    """Return the simulator with the controller around it, if that acts. One that does not is only checked.
+    """Return the simulator with its controller, if it has one.
 
     Raises:
         SimulatorError: the controller cannot be imported, or does not suit the simulator.
@@ -35,49 +38,78 @@ def add_controller(env: gymnasium.Env[Any, Any], environment: Environment) -> gy
         )
     found = DeclaredController(declared)
     check_spaces(environment.id, env, "observation_space", "action_space")
-    return Controlled(env, declared, found) if declared.plays or declared.correction else env
+    return Controlled(env, environment, found)
 
 
 class Controlled(gymnasium.Wrapper[Any, Any, Any, Any]):
-    """A simulator that takes the controller's actions, with or without the policy's corrections."""
+    """A simulator and its controller. If the policy corrects that, its observations and actions are the policy's."""
 
-    def __init__(self, env: gymnasium.Env[Any, Any], declared: Controller, found: DeclaredController) -> None:
+    def __init__(self, env: gymnasium.Env[Any, Any], environment: Environment, found: DeclaredController) -> None:
         super().__init__(env)
-        self._controller, self._plays = RunningController(found, env.action_space, env), declared.plays
+        self._controller, self._environment = RunningController(found, env.action_space, env), environment
         self._correction: Correction | None = None
-        if declared.correction:
-            made = self._correction = Correction(env.observation_space, env.action_space, declared.reach)
+        if corrected := environment.corrected:
+            made = self._correction = Correction(env.observation_space, env.action_space, corrected.reach)
             self.observation_space, self.action_space = made.observation_space, made.action_space
+        self.recorder: Recorder | None = None
+        self._observation: Any = None
+        self._info: Any = None
         self._action: Any = None
+        self._seed: int | None = None
+        self._is_new = self._is_over = False
 
     def reset(self, *, seed: int | None = None, options: dict[str, Any] | None = None) -> Any:
         result: Any = self.env.reset(seed=seed, options=options)
         if not isinstance(result, tuple | list) or len(result) != 2:
             return result  # `SafeEnvWrapper` explains the mistake
-        self._controller.reset(seed)
-        self._action = self._controller(*result)
-        return self._observe(result[0]), result[1]
+        self._observation, self._info = result
+        self._seed, self._is_new, self._is_over, self.recorder = seed, True, False, None
+        if self._correction is None:
+            return result
+        return self._correction.observe(self._observation, self._ask()), self._info
 
     def step(self, action: Any) -> Any:
-        correction = None if self._plays else self._correction
-        result: Any = self.env.step(self._action if correction is None else correction.apply(self._action, action))
+        if self._correction is not None:
+            action = self._correction.apply(self._action, action)
+        if self.recorder is not None:
+            self.recorder.begin_step(self._observation, action)
+        result: Any = self.env.step(action)
         if not isinstance(result, tuple | list) or len(result) != 5:
             return result
-        observation, reward, terminated, truncated, info = result
-        if not (terminated or truncated):
-            self._action = self._controller(observation, info)
-        elif not (terminated or self._plays):
+        self._observation, reward, terminated, truncated, self._info = result
+        self._is_over = bool(terminated or truncated)
+        if self.recorder is not None:
+            self.recorder.end_step([self._info], np.ones(1, np.bool_))
+        if self._correction is None:
+            return result
+        if not self._is_over:
+            self._ask()
+        elif not terminated:
             # Only the last observation's value needs this action. A schedule or a forecast may end with the episode.
             with suppress(Exception):
-                self._action = self._controller(observation, info)
-        return self._observe(observation), reward, terminated, truncated, info
+                self._ask()
+        return self._correction.observe(self._observation, self._action), reward, terminated, truncated, self._info
 
-    def _observe(self, observation: Any) -> Any:
-        return observation if self._correction is None else self._correction.observe(observation, self._action)
+    def choose(self, rows: Flags, actions: Any) -> Any:
+        """Return the batch of one action with which the controller plays alone: its own, or a correction of zero."""
+        if self._correction is not None:
+            return np.zeros((1, *(self.action_space.shape or ())), np.float32)
+        return stack_rows(self.action_space, [self._action if self._is_over else self._ask()])
+
+    def record(self, points: int) -> None:
+        """Keep a `recorder` until the next reset."""
+        self.recorder = Recorder(self.env.observation_space, self.env.action_space, self._environment, 1, points)
+
+    def _ask(self) -> Any:
+        if self._is_new:
+            self._is_new = False
+            self._controller.reset(self._seed)
+        self._action = self._controller(self._observation, self._info)
+        return self._action
 
 
 def guard_batched(env: NativeEnv, environment: Environment, mode: AutoresetMode, *, masks: bool) -> SafeVectorEnv:
-    """Return the guarded batched environment, with a controller for each row if that plays.
+    """Return the guarded batched environment, with a controller for each row if it has one.
 
     Raises:
         SimulatorError: the controller cannot be imported, or reads its simulator.
@@ -88,39 +120,62 @@ def guard_batched(env: NativeEnv, environment: Environment, mode: AutoresetMode,
                 f"{FIELD}.id: {declared.id} has a parameter env, but {environment.id} holds all simulators in one "
                 "instance; let it read only the observation"
             )
-        if declared.plays:
-            return _PlayedBatch(env, environment, mode, found, masks=masks)
+        return ControlledBatch(env, environment, mode, found, masks=masks)
     return SafeVectorEnv(env, environment, mode, masks=masks)
 
 
-class _PlayedBatch(SafeVectorEnv):
-    """A batched environment in which the controller plays, so that its episodes are those that the policy gets."""
+class ControlledBatch(SafeVectorEnv):
+    """A batched environment with a controller for each row."""
 
     def __init__(
         self, env: NativeEnv, environment: Environment, mode: AutoresetMode, found: DeclaredController, *, masks: bool
     ) -> None:
         super().__init__(env, environment, mode, masks=masks)
-        self._controllers = [RunningController(found, self.single_action_space, None) for _ in range(self.num_envs)]
-        self._actions: list[Any] = [None] * self.num_envs
+        self._found, self._environment = found, environment
+        self.recorder: Recorder | None = None
+        self._is_new = self._none
+        self._seed: int | None = None
+        self._observations: Any = None
+        self._infos: Any = None
+        self._actions: Any = None
+
+    @cached_property
+    def _controllers(self) -> list[RunningController]:
+        return [RunningController(self._found, self.single_action_space, None) for _ in range(self.num_envs)]
 
     def reset(self, *, seed: Any = None, options: dict[str, Any] | None = None) -> tuple[Any, dict[str, Any]]:
-        observations, infos = super().reset(seed=seed, options=options)
-        self._choose(observations, infos, ~self._none, seed)
-        return observations, infos
+        self._observations, self._infos = super().reset(seed=seed, options=options)
+        self._seed, self._is_new, self.recorder = seed, ~self._none, None
+        return self._observations, self._infos
 
     def step(self, actions: Any) -> tuple[Any, Any, Any, Any, dict[str, Any]]:
-        resetting = self._resetting
-        result = super().step(stack_rows(self.single_action_space, self._actions))
-        self._choose(result[0], result[4], result[2] | result[3] if self.resets_at_once else resetting)
+        if self.recorder is not None:
+            self.recorder.begin_step(self._observations, actions)
+        resetting, result = self._resetting, super().step(actions)
+        self._observations, _, terminated, truncated, self._infos = result
+        self._is_new = terminated | truncated if self.resets_at_once else resetting
+        self._actions, self._seed = actions, None
         return result
 
-    def _choose(self, observations: Any, infos: Any, starts: Any, seed: int | None = None) -> None:
-        """Ask the controllers of the rows whose next action counts. `starts` [B] marks the first observations."""
-        observations = to_host(observations)
-        for row in np.flatnonzero(~self._resetting).tolist():
-            if starts[row]:
-                self._controllers[row].reset(None if seed is None else seed + row)
-            info = {MASK_KEY: infos[MASK_KEY][row]} if MASK_KEY in infos else None
-            self._actions[row] = self._controllers[row](
-                select_row(self.single_observation_space, observations, row), info
-            )
+    def on_step(self, infos: Any, restarted: Flags | None) -> None:
+        super().on_step(infos, restarted)
+        if self.recorder is not None:
+            self.recorder.end_step(infos, ~self._resetting, restarted)
+
+    def choose(self, rows: Flags, actions: Any) -> Any:
+        """Return the `actions` [B, ...] with those of the controllers in `rows` [B]. None will do if that is all."""
+        others, asked = self._actions if actions is None else actions, rows & ~self._resetting
+        chosen = [self._ask(row) if is_asked else select_action(others, row) for row, is_asked in enumerate(asked)]
+        return stack_rows(self.single_action_space, chosen)
+
+    def record(self, points: int) -> None:
+        """Keep a `recorder` until the next reset."""
+        both = self.single_observation_space, self.single_action_space
+        self.recorder = Recorder(*both, self._environment, self.num_envs, points)
+
+    def _ask(self, row: int) -> Any:
+        controller = self._controllers[row]
+        if self._is_new[row] or not controller.episodes:  # it may take over an episode that has been cut
+            controller.reset(None if self._seed is None else self._seed + row)
+        info = {MASK_KEY: self._infos[MASK_KEY][row]} if MASK_KEY in self._infos else None
+        return controller(select_row(self.single_observation_space, self._observations, row), info)

@@ -1,0 +1,85 @@
+"""`gala evaluate` and `gala.evaluate` under other settings, on new seeds, and as a gate."""
+
+import json
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import gala
+from compared_run import end_run
+from gala_worker import evaluate, finalize
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("one_compute_thread")]
+
+FOLDER = Path(__file__).parents[2] / "support/environments"
+PEAK = "--set=spec.evaluation.limits=[{key: peak, atMost: 5}]"
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(FOLDER)
+    finalize.finalize(end_run(tmp_path, "Tank", evaluation={"episodes": 7, "kwargs": {"length": 2}, "minReturn": 1e6}))
+    return str(tmp_path)
+
+
+@pytest.fixture
+def play(run, capsys):
+    def play(*options, code=0):
+        capsys.readouterr()
+        assert evaluate.main([run, *options]) == code
+        printed = capsys.readouterr()
+        return json.loads(printed.out) if "--json" in options else printed.err if code else printed.out
+
+    return play
+
+
+def test_each_call_has_new_episodes_and_says_how_to_repeat_them(run, play):
+    stored = json.loads(Path(run, "final/card.json").read_text())["controller"]
+    text, second = play(), play("--json")
+    first = play("--json", *re.search(r"--seed \d+", text)[0].split())
+    assert f"{first['returns'][0]:g}" in text
+    assert len({*first["controller"]["returns"], *second["controller"]["returns"], *stored["returns"]}) == 3 * 7
+    assert play("--json", "--replay")["controller"] == stored
+
+
+@pytest.mark.parametrize("section", ["evaluation", "environment"])
+def test_other_kwargs_reach_both_players(play, section):
+    usual, heavy = play("--json", "--seed=1"), play("--json", "--seed=1", f"--set=spec.{section}.kwargs.rain=8")
+    for before, after in zip(usual["controller"]["pairs"], heavy["controller"]["pairs"], strict=True):
+        assert after == pytest.approx([8 * each for each in before])
+
+
+def test_only_the_gates_of_the_command_line_fail_it(play):
+    heavy = "--seed=1", "--set=spec.evaluation.kwargs.rain=2"
+    assert "better than the controller" in play("--fail-if-worse", PEAK)
+    assert "broken in" in play(*heavy, PEAK)
+    assert play(*heavy, PEAK, "--fail-if-worse", "--json", code=1)["controller"]["verdict"] == "breaks limits"
+    assert "failIfLimitBroken" in play(*heavy, PEAK, "--set=spec.evaluation.failIfLimitBroken=true", code=1)
+    assert "below 100" in play("--set=spec.evaluation.minReturn=100", code=1)
+
+
+def test_a_setting_without_effect_is_refused(play):
+    for options, words in {
+        ("--set=spec.totalSteps=5",): "spec.totalSteps: cannot be set",
+        ("--set=spec.evaluation.everySteps=5",): "these can: spec.environment.kwargs",
+        ("--set=spec.environment.kwargs.length=3",): "evaluations use spec.evaluation.kwargs.length",
+        ("--set=spec.evaluation.kwargs.rian=3",): "rian",
+        ("--set=spec.evaluation.episodes=0",): "spec.evaluation.episodes",
+        ("--set=spec.evaluation.episodes=2", "--episodes=3"): "only one of them",
+        ("--set=rain",): "write path=value",
+    }.items():
+        assert words in play(*options, code=2)
+
+
+@pytest.mark.processes
+def test_the_command_and_the_function_give_the_same_json(run, monkeypatch):
+    found = gala.evaluate(run, seed=3, kwargs={"rain": 1e-05})
+    monkeypatch.setenv("PYTHONPATH", str(FOLDER))
+    command = [sys.executable, "-m", "gala", "evaluate", run, "--json", "--seed=3", "--set", *found["settings"]]
+    assert json.loads(subprocess.run(command, capture_output=True, check=True).stdout) == found
+    assert 0 < found["controller"]["difference"] < 2e-05
+    with pytest.raises(gala.GalaError, match=r"^spec\.seed: cannot be set"):
+        gala.evaluate(run, overrides=["spec.seed=2"])

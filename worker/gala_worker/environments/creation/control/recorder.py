@@ -1,0 +1,87 @@
+"""The observations, actions and declared `info` values of running episodes, in bounded memory."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+from gymnasium import spaces
+
+from gala.formats.traces import MAX_SERIES
+from gala.spec import Environment
+from gala_worker.environments.base import Flags
+from gala_worker.environments.infos import InfoTally
+from gala_worker.environments.spaces.tensors import to_host
+
+Values = npt.NDArray[np.float64]
+
+
+class Trace(NamedTuple):
+    """Some steps of one episode; see `gala.formats.traces`."""
+
+    steps: list[int]
+    names: list[tuple[str, str]]
+    """The group and the name of each series."""
+    values: Values
+    """[steps, series]"""
+
+
+class Recorder:
+    """Keeps evenly spaced steps of B episodes, their last steps, and those of the extremes of each `info` value."""
+
+    def __init__(self, observations: Any, actions: Any, environment: Environment, num: int, points: int) -> None:
+        """Take the spaces of one simulator. Once an even number of `points` is reached, every second is dropped."""
+        self._spaces, self._num, self._points = {"observations": observations, "actions": actions}, num, points
+        self._tally = InfoTally(num, environment)
+        self._info_names = [*self._tally.read_step({})][:MAX_SERIES]
+        self._series: dict[tuple[str, str], Values] = {}
+        self._kept = np.empty(0)
+        """[B, places, 1 + series]: the step's number and its values. The places are the points, the last, the peaks."""
+        self._peaks = np.full((num, 2 * len(self._info_names)), -np.inf)
+        self._steps, self._strides = np.zeros(num, np.int64), np.ones(num, np.int64)
+
+    def begin_step(self, observations: Any, actions: Any) -> None:
+        """Copy a step's observations and actions [B, ...], which the simulator may then overwrite."""
+        for (group, space), batch in zip(self._spaces.items(), (observations, actions), strict=True):
+            for _, (name, values) in zip(range(MAX_SERIES), self._flatten(space, batch, ""), strict=False):
+                self._series[group, name] = values.copy()
+
+    def end_step(self, infos: Any, valid: Flags, restarted: Flags | None = None) -> None:
+        """Add the step of the simulators `valid`. See `InfoTally.add` for the arguments."""
+        info = self._tally.read_step(infos, restarted)
+        self._series |= {("info", name): info[name] for name in self._info_names}
+        values = np.stack([self._steps, *self._series.values()], 1, dtype=np.float64)
+        if not self._kept.size:
+            self._kept = np.full((self._num, self._points + 1 + self._peaks.shape[1], values.shape[1]), np.nan)
+        for row in np.flatnonzero(self._steps == self._points * self._strides):
+            self._kept[row, : self._points // 2] = self._kept[row, : self._points : 2]
+            self._kept[row, self._points // 2 : self._points] = np.nan
+            self._strides[row] *= 2
+        rows = np.flatnonzero(valid & (self._steps % self._strides == 0))
+        self._kept[rows, self._steps[rows] // self._strides[rows]] = values[rows]
+        self._kept[valid, self._points] = values[valid]
+        declared = values[:, values.shape[1] - len(self._info_names) :]
+        signed = np.hstack([declared, -declared])
+        rows, places = np.nonzero((signed > self._peaks) & valid[:, None])
+        self._peaks[rows, places] = signed[rows, places]
+        self._kept[rows, self._points + 1 + places] = values[rows]
+        self._steps += valid
+
+    def pop(self, row: int) -> Trace:
+        """Return a simulator's steps since the last call."""
+        kept = self._kept[row][~np.isnan(self._kept[row, :, 0])]
+        steps, first = np.unique(kept[:, 0], return_index=True)
+        self._kept[row], self._peaks[row], self._steps[row], self._strides[row] = np.nan, -np.inf, 0, 1
+        return Trace(steps.astype(int).tolist(), [*self._series], kept[first, 1:])
+
+    def _flatten(self, space: Any, batch: Any, name: str) -> Iterator[tuple[str, Values]]:
+        """Yield the name and the values [B] of each number, except those of images."""
+        if isinstance(space, spaces.Dict | spaces.Tuple):
+            for key, part in space.items() if isinstance(space, spaces.Dict) else enumerate(space.spaces):
+                yield from self._flatten(part, batch[key], f"{name}/{key}" if name else str(key))
+        elif space.shape is not None and len(space.shape) < (2 if space.dtype == np.uint8 else 3):
+            columns = np.asarray(to_host(batch), np.float64).reshape(self._num, -1).T
+            for index, values in enumerate(columns):
+                yield (f"{name}[{index}]" if len(columns) > 1 else name) if name else str(index), values
