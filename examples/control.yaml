@@ -22,4 +22,8 @@ spec:
   seed: 1
   worker:
     gpus: 0
-  evaluation: {everySteps: 0, episodes: 6}  # the policy and the controller play the same six days
+  evaluation:
+    everySteps: 0
+    episodes: 6               # the policy and the controller play the same six days
+    limits:                   # on info values, at every step
+      - {key: voltage, atLeast: 0.9, atMost: 1.1}

@@ -124,8 +124,9 @@ def test_a_reader_follows_the_local_pages(follow):
 
     (crashed,) = follow("simulators")
     assert "SIGABRT" in crashed or "signal 6" in crashed
-    compared, played = map(read_result, follow("control"))
-    assert (compared.startswith("better"), float(played) > 0.99) == (True, True), (compared, played)
+    compared, in_a_storm, played = follow("control")
+    assert (read_result(compared), 0.65 < float(read_result(played)) < 0.79) == ("better", True), (compared, played)
+    assert re.search(r"level at most 0.95: .* controller worst .*, broken in [1-9]", in_a_storm), in_a_storm
     swept, listed = follow("sweep")
     assert re.findall(r"^  (\d) +hyperparameters.learningRate .* ± .* 4 +\w", swept, re.MULTILINE) == ["1", "2"], swept
     scores = sorted(float(line.split()[1]) for line in listed.splitlines())

@@ -115,7 +115,15 @@ def test_the_template_control_beats_its_controller_from_a_wheel(source, programs
     (folder := tmp_path / "grid").mkdir()
     run(programs / "gala", "init", "control", cwd=folder)
     output = run(programs / "gala", "run", "galarun.yaml", cwd=folder)
-    compared = json.loads((folder / "runs/control/final/card.json").read_text())["controller"]
+    card = json.loads((folder / "runs/control/final/card.json").read_text())
+    compared, [limit] = card["controller"], card["limits"]
     assert (compared["verdict"], "better than the controller" in output) == ("better", True), output
     assert -62 < compared["meanReturn"] < -60
     assert "Against the controller" in (folder / "runs/control/report.html").read_text()
+    assert "voltage at least 0.9 and at most 1.1: model worst 0.9" in output
+    assert [(limit[each]["broken"], limit[each]["unmeasured"]) for each in ("model", "controller")] == [(0, 0)] * 2
+
+    options = "--episodes=1", "--set=spec.evaluation.kwargs.demand=0.7", "--json"
+    other = json.loads(run(programs / "gala", "evaluate", "runs/control", *options, cwd=folder))
+    assert abs(other["controller"]["meanReturn"] - compared["meanReturn"]) > 5
+    assert other["limits"][0]["controller"]["worst"] != pytest.approx(limit["controller"]["worst"], abs=1e-3)
