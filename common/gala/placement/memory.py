@@ -27,7 +27,7 @@ PROCESS_BYTES: Final = 30 * 10**6
 ATARI_OBSERVATION_BYTES: Final = 4 * 84 * 84
 STEP_BYTES: Final = 12
 """A transition besides its observation: action, reward and value."""
-STORED_STEP_BYTES: Final = 25
+STORED_STEP_BYTES: Final = 26
 """A step in a replay buffer besides its observations and its action: two rewards, its end, and its origin."""
 TRAINING_COPIES: Final = 3
 """The parameters, their gradient, and the optimiser's state."""

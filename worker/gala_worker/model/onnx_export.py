@@ -153,7 +153,7 @@ class ExportedPolicy(nn.Module):
             parts = policy.encoders.forward(parts)
         if isinstance(policy.trunk, CustomTrunk) and policy.trunk.is_raw:
             features = policy.trunk.forward_raw([part.clone() for part in parts])
-            output = policy.apply_heads(features, None, state, episode_start, action_mask)
+            output = policy.apply_heads(features, None, state, episode_start, action_mask, with_value=self._with_value)
         else:
             if self._entries:
                 parts = [_convert_entry(entry, part) for entry, part in zip(self._entries, parts, strict=True)]

@@ -441,7 +441,7 @@ class ActorCritic(nn.Module):
 class SoftActorCritic(ActorCritic):
     """GALA-SAC's policy: an actor whose standard deviations depend on the state, and two critics of its actions.
 
-    The critics have a trunk of their own, which has no layers for an MLP. There is no value head, so all values are 0.
+    The critics have a trunk of their own, which has no layers for an MLP. An observation alone has no value.
     """
 
     actions: SquashedGaussian
@@ -460,11 +460,9 @@ class SoftActorCritic(ActorCritic):
         """Set the bias of the head's standard deviations."""
         self.policy_head.bias.data[self.actions.num_outputs :] = self.actions.encode_log_std(log_std)
 
-    def run_critic(self, inputs: Tensor, compute_type: torch.dtype = torch.float32) -> Tensor:
-        return inputs.new_zeros(inputs.shape[0], dtype=torch.float32)
-
-    def compute_values(self, features: Tensor) -> Tensor:
-        return features.new_zeros(features.shape[:-1], dtype=torch.float32)
+    def forward(self, observations: Tensor, state: Tensor | None = None, starts: Tensor | None = None) -> PolicyOutput:
+        """Run the actor."""
+        return self.run(self.prepare_inputs(observations), state, starts, with_value=False)
 
     def run_critic_trunk(self, inputs: Tensor, compute_type: torch.dtype = torch.float32) -> Tensor:
         """Return the float32 features [N, F] that the critics take, for their prepared inputs [N, ...]."""

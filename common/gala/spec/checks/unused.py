@@ -64,10 +64,10 @@ def _make_table(spec: RunSpec, findings: Findings) -> list[tuple[object, str, st
     if of_critic == policy.network and not (critic.privileged or critic.ignored):
         of_critic = of_actor
     actor_is_mlp, critic_is_mlp = (network in ("auto", "mlp") for network in (of_actor, of_critic))
-    is_sac, has_value_layers = traits.update == "SAC", critic_is_mlp or policy.value_head_sizes
+    has_value_layers = critic_is_mlp or policy.value_head_sizes
     # SAC's critics have hidden layers behind any network, always with ReLU.
     own_head = policy.head_sizes if policy.value_head_sizes is None else policy.value_head_sizes
-    sizes_critic = not critic.hidden_sizes if critic_is_mlp else is_sac and not own_head
+    sizes_critic = not critic.hidden_sizes if critic_is_mlp else traits.soft_policy and not own_head
     is_custom_memory = policy.memory is not None and policy.memory.is_custom
     by_algorithm = f"with algorithm {spec.algorithm}; remove it"
     return [
@@ -86,18 +86,18 @@ def _make_table(spec: RunSpec, findings: Findings) -> list[tuple[object, str, st
             traits.update != "PPO",
             "hyperparameters.epochs hyperparameters.minibatches hyperparameters.clipRange"
             " hyperparameters.clipRangeSchedule hyperparameters.valueClipRange hyperparameters.recomputeAdvantages"
-            " hyperparameters.normalizeAdvantages" + " hyperparameters.adamEpsilon" * (not is_sac),
+            " hyperparameters.normalizeAdvantages" + " hyperparameters.adamEpsilon" * (not traits.replays),
             f"{by_algorithm}, or use GALA-PPO or PPO",
         ),
         (
-            not is_sac,
+            not traits.replays,
             "hyperparameters.gradientStepsPerStep hyperparameters.minibatchSteps hyperparameters.bufferSteps"
             " hyperparameters.targetEntropy hyperparameters.dropStaleSteps"
             + (" hyperparameters.hindsight" if spec.hyperparameters.hindsight else ""),  # false hides a hint
             f"{by_algorithm}, or use GALA-SAC",
         ),
         (
-            is_sac,
+            traits.replays,
             "hyperparameters.entropyCoefficient hyperparameters.entropyCoefficientSchedule hyperparameters.gaeLambda"
             " hyperparameters.valueCoefficient hyperparameters.lossReduction hyperparameters.rmsPropDecay"
             " hyperparameters.rmsPropEpsilon hyperparameters.momentumWeight diagnostics",
@@ -127,7 +127,7 @@ def _make_table(spec: RunSpec, findings: Findings) -> list[tuple[object, str, st
             f"on the network {of_critic}; remove it, and for layers behind that network set spec.policy.valueHeadSizes",
         ),
         (
-            not (actor_is_mlp or policy.head_sizes or (has_value_layers and not is_sac)),
+            not (actor_is_mlp or policy.head_sizes or (has_value_layers and not traits.soft_policy)),
             "policy.activation",
             f"on the network {of_actor}; remove it, or add layers with spec.policy.headSizes",
         ),

@@ -6,7 +6,7 @@ import ast
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from gala.algorithms import ALGORITHMS, GALA_PPO, PPO
+from gala.algorithms import ALGORITHMS, GALA_PPO, UNKNOWN
 from gala.spec.defaults import DEFAULT_SIMULATORS, MIN_DERIVED_ROLLOUT, trains_on_images
 from gala.support.arguments import Placeholder, is_python, spell_fields
 from gala.support.safe_json import count, mapping, text
@@ -169,7 +169,7 @@ def _convert(name: str, value: Any, spec: Mapping[str, Any]) -> Iterator[tuple[s
         if given.get("enablecriticlstm") is False and not given.get("sharedlstm"):
             yield "policy.critic", {}
     elif name == "optimizerkwargs" and isinstance(value, Mapping) and set(value) == {"eps"}:
-        field = "adamEpsilon" if is_sac or spec.get("algorithm") in (GALA_PPO, PPO) else "rmsPropEpsilon"
+        field = "adamEpsilon" if is_sac or _is_ppo(spec) else "rmsPropEpsilon"
         yield f"hyperparameters.{field}", _show(value["eps"])
     elif name == "activationfn":
         activation = str(getattr(value, "__name__", value)).rpartition(".")[2].lower()[:20]
@@ -203,7 +203,7 @@ def _convert_layers(value: Any, spec: Mapping[str, Any]) -> Iterator[tuple[str, 
 def _convert_steps(spec: Mapping[str, Any]) -> int | None:
     """Return the `stepsPerUpdate` for `n_steps`, or None if only `rolloutLength` can stand for it."""
     length = _find(spec, "nsteps") or 0
-    if spec.get("algorithm") not in (GALA_PPO, PPO) or length < MIN_DERIVED_ROLLOUT or _find(spec, "rolloutlength"):
+    if not _is_ppo(spec) or length < MIN_DERIVED_ROLLOUT or _find(spec, "rolloutlength"):
         return None
     return length * (_find(spec, "nenvs") or (_find(spec, "simulators") or 0) * (count(spec, "learners") or 1) or 1)
 
@@ -215,6 +215,10 @@ def _convert_gradient_steps(spec: Mapping[str, Any]) -> float | Placeholder:
         return 1
     steps, interval, simulators = (count(each) or 0 for each in given)
     return float(f"{steps / (interval * simulators):.3g}") if steps and interval and simulators else Placeholder("N")
+
+
+def _is_ppo(spec: Mapping[str, Any]) -> bool:
+    return ALGORITHMS.get(text(spec, "algorithm"), UNKNOWN).update == "PPO"
 
 
 def _is_sac(spec: Mapping[str, Any]) -> bool:
