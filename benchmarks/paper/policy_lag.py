@@ -30,7 +30,7 @@ import torch
 from pydantic import JsonValue
 
 from gala.spec import Environment, Hyperparameters, Policy
-from gala_worker.baselines.parameter_server.impala_rollouts import Batch
+from gala_worker.baselines.parameter_server.impala_rollouts import RolloutBatch
 from gala_worker.baselines.parameter_server.impala_update import Impala
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
 from gala_worker.environments.base import WithoutAttributes
@@ -168,7 +168,7 @@ def train(task: str, arm: str, lag: int, seed: int, steps: int | None = None) ->
     while done < steps:
         lagging.vector.copy_(versions[0])
         rollout = collector.collect()
-        batch = Batch.from_rollout(rollout)
+        batch = RolloutBatch.from_rollout(rollout)
         if arm == "uncorrected":
             batch = batch._replace(parameters=_current_distributions(policy, batch))
         learner.update(batch, done / steps)
@@ -189,7 +189,7 @@ def train(task: str, arm: str, lag: int, seed: int, steps: int | None = None) ->
 
 
 @torch.no_grad()
-def _current_distributions(policy: ActorCritic, batch: Batch) -> torch.Tensor:
+def _current_distributions(policy: ActorCritic, batch: RolloutBatch) -> torch.Tensor:
     return forward_batch(policy, batch.observations, batch.starts, batch.state).parameters[: len(batch.rewards)]
 
 

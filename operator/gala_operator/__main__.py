@@ -21,7 +21,7 @@ import kopf
 
 from gala.errors import GalaError
 from gala_operator import logs
-from gala_operator.controller import Controller
+from gala_operator.controller import RunController
 from gala_operator.kube.cache import Cache
 from gala_operator.kube.client import ApiError, KubeClient, load_configuration
 from gala_operator.kube.event_recorder import EventRecorder
@@ -105,7 +105,7 @@ class _Components:
     queue: WorkQueue[Key]
     poller: Poller
     events: EventRecorder
-    controller: Controller
+    controller: RunController
     resync: Resync
 
 
@@ -115,7 +115,7 @@ def _build_components(settings: OperatorSettings, cluster: KubeClient, metrics: 
     metrics.watch(cache, depth=lambda: len(queue))
     poller = Poller(cache=cache, add=queue.add_routine, poll_seconds=settings.poll_seconds, metrics=metrics)
     events = EventRecorder(cluster, identity=settings.identity, clock=lambda: cluster.clock.now().timestamp())
-    controller = Controller(
+    controller = RunController(
         cache=cache,
         cluster=cluster,
         workers=poller,

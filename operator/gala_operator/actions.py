@@ -77,7 +77,7 @@ class AnnotatePod:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class RunEvent:
+class KubernetesEvent:
     """A Kubernetes Event on the GalaRun. The controller posts a (reason, message) once per transition."""
 
     type: Literal["Normal", "Warning"]
@@ -104,7 +104,7 @@ class Actions:
     """The run's TTL has expired."""
     status: Mapping[str, Any] = field(default_factory=dict)
     """The complete desired status. The controller writes it if it differs from the last one seen."""
-    events: tuple[RunEvent, ...] = ()
+    events: tuple[KubernetesEvent, ...] = ()
     requeue_at: datetime | None = None
     """Time of the next reconcile if nothing changes: a back-off, a deadline, the TTL or withheld progress."""
     poll: bool = False

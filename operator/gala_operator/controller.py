@@ -26,8 +26,8 @@ from gala_operator.actions import (
     CopyResult,
     DeleteClaim,
     DeletePod,
+    KubernetesEvent,
     Manifest,
-    RunEvent,
     WorkerRequest,
 )
 from gala_operator.kinds import CLAIM, POD, RUN
@@ -79,7 +79,7 @@ class NameTakenError(ApiError):
         return True
 
 
-class Controller:
+class RunController:
     """Performs the actions of `decide`. The work queue ensures that a run is reconciled by one task at a time."""
 
     def __init__(
@@ -187,7 +187,7 @@ class Controller:
             decided = with_problem(actions.status, reason, message, generation=run.generation, now=now)
             decided = quota.with_holders(decided, self._list_neighbours(run))
             if decided["message"] != run.recorded.message:
-                self._events.post(run, RunEvent(type="Warning", reason=reason, message=message))
+                self._events.post(run, KubernetesEvent(type="Warning", reason=reason, message=message))
         self._workers.watch(key, actions.poll)
         return lambda: self._report(key, run, version, actions, decided, refusal)
 

@@ -12,7 +12,7 @@ from gala.errors import MISSING, Problem, SpecError, UsageError
 from gala.placement.resources import BUILT_IN, ResourceDefaults
 from gala.spec.base import QUANTITY, STORAGE_URI, is_dns_subdomain
 from gala.spec.checks.admission import validate
-from gala.spec.pod.worker import Worker
+from gala.spec.pod.worker import WorkerSettings
 from gala.support.safe_json import json_object
 
 PREFIX: Final = "GALA_OPERATOR_"
@@ -77,7 +77,7 @@ class OperatorSettings:
     memory_per_learner: Annotated[str, _parse_amount] = BUILT_IN.memory_per_learner
     memory_per_gpu_learner: Annotated[str, _parse_amount] = BUILT_IN.memory_per_gpu_learner
     memory_per_simulator: Annotated[str, _parse_amount] = BUILT_IN.memory_per_simulator
-    run_defaults: Annotated[Worker | None, _parse_run_defaults] = None
+    run_defaults: Annotated[WorkerSettings | None, _parse_run_defaults] = None
     """The chart's `runDefaults` as JSON; see `manifests.defaults`."""
 
     @property
@@ -195,7 +195,7 @@ def _parse_amount(text: str) -> str:
     return text
 
 
-def _parse_run_defaults(text: str) -> Worker:
+def _parse_run_defaults(text: str) -> WorkerSettings:
     """Validate them as the same fields of a run, so that a default allows nothing that a run may not set."""
     known = ("labels", "annotations", "nodeSelector", "tolerations", "priorityClassName", "imagePullSecrets")
     if (given := json_object(text.encode())) is None or not given.keys() <= set(known):

@@ -8,7 +8,7 @@ import pytest
 from gala.display.bottleneck import find_bottleneck
 from gala.display.table import LearnerRow
 from gala.formats.worker_status import TimeShares, WorkerStatus
-from gala.local.monitor import Monitor
+from gala.local.monitor import RunMonitor
 from gala.run_folder.rundir import RunDirectory
 from gala.spec import parse
 
@@ -99,7 +99,7 @@ def test_gala_run_names_the_bottleneck_once_after_a_time_of_training(tmp_path):
     )
     starting = LearnerRow(rank=0, state="starting")
     training = LearnerRow(rank=0, state="training", time_shares=TimeShares(0.9, 0.1, 0, 0))
-    with closing(Monitor(RunDirectory(tmp_path), SimpleNamespace(log=lines.append))) as monitor:
+    with closing(RunMonitor(RunDirectory(tmp_path), SimpleNamespace(log=lines.append))) as monitor:
         for now, row, count in [(0, starting, 0), (100, training, 0), (129, training, 0), (130, training, 1)]:
             monitor._show_bottleneck(SimpleNamespace(learners=[row]), run, now)
             assert len(lines) == count

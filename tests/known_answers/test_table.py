@@ -18,7 +18,7 @@ from gala import names
 from gala.algorithms import ALGORITHMS
 from gala.formats.mode import Mixing, Mode
 from gala.spec import parse
-from gala.spec.mode import Traits, choose_mode
+from gala.spec.mode import ModeFacts, choose_mode
 
 HERE = Path(__file__).parent
 
@@ -316,7 +316,7 @@ def test_every_algorithm_and_mode_has_either_a_column_or_a_reason():
     for column in COLUMNS:
         document = {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "run"}}
         spec = parse(document | {"spec": make_spec("UnevenScenes", column)}).spec
-        mode, _, warnings = choose_mode(spec, Traits())
+        mode, _, warnings = choose_mode(spec, ModeFacts())
         assert not warnings, f"{column} does not get what it asks for"
         covered |= {spec.algorithm, mode.update, mode.stepping, mode.mixing}
     assert offered - covered == NO_COLUMN.keys()

@@ -6,7 +6,7 @@ import pytest
 
 from api_objects import child_raw, pod_raw, run_raw
 from controller_harness import KEY, NOW, STATUS, ControllerHarness, labelled
-from gala_operator.actions import Actions, AnnotatePod, DeletePod, RunEvent
+from gala_operator.actions import Actions, AnnotatePod, DeletePod, KubernetesEvent
 from gala_operator.controller import CONFLICT_REQUEUE_SECONDS, NameTakenError
 from gala_operator.observed import Observed, RunObject
 from gala_operator.reconcile.decide import decide
@@ -21,7 +21,7 @@ def test_actions_are_carried_out_in_the_order_of_the_contract() -> None:
         annotate=(AnnotatePod(name="pong-1", uid="pod-pong-1", annotations={"gala.dev/plan-epoch": "4"}),),
         release=("10.0.0.9",),
         status=STATUS,
-        events=(RunEvent(type="Normal", reason="Created", message="2 learners"),),
+        events=(KubernetesEvent(type="Normal", reason="Created", message="2 learners"),),
         poll=True,
     )
     world = ControllerHarness(lambda run, observed: actions)

@@ -7,7 +7,7 @@ import pytest
 
 from api_objects import child_raw, pod_raw, run_raw
 from controller_harness import KEY, STATUS, ControllerHarness, labelled
-from gala_operator.actions import Actions, AnnotatePod, DeleteClaim, DeletePod, RunEvent
+from gala_operator.actions import Actions, AnnotatePod, DeleteClaim, DeletePod, KubernetesEvent
 from gala_operator.kube.client import ApiError
 
 WEBHOOK = ApiError(500, "InternalError", "failed calling webhook: no endpoints available")
@@ -18,7 +18,7 @@ def test_a_failure_ends_the_reconcile_before_the_status_and_is_retried() -> None
         apply=(labelled(child_raw("Service")),),
         create=(labelled(pod_raw(0)),),
         status=STATUS,
-        events=(RunEvent(type="Normal", reason="Created", message="2 learners"),),
+        events=(KubernetesEvent(type="Normal", reason="Created", message="2 learners"),),
     )
     world = ControllerHarness(lambda run, observed: actions)
     world.see(run_raw())
@@ -252,7 +252,7 @@ def test_a_refusal_replaces_the_reason_waiting() -> None:
 
 def test_an_event_of_a_creation_is_posted_only_when_it_is_not_refused() -> None:
     events = tuple(
-        RunEvent(type="Normal", reason=reason, message="done", announces_creation=reason == "MadeAgain")
+        KubernetesEvent(type="Normal", reason=reason, message="done", announces_creation=reason == "MadeAgain")
         for reason in ("MadeAgain", "LearnerDisrupted")
     )
     world = ControllerHarness(

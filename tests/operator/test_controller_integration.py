@@ -7,7 +7,7 @@ from typing import Any
 
 from api_objects import FakeCluster, run_raw
 from controller_harness import KEY, NOW, FakeWorkers
-from gala_operator.controller import Controller
+from gala_operator.controller import RunController
 from gala_operator.kinds import WATCHED_KINDS
 from gala_operator.kube.cache import Cache
 from gala_operator.kube.event_recorder import EventRecorder
@@ -26,7 +26,7 @@ class LiveController:
         self.cluster = FakeCluster()
         self.cache = Cache()
         self.events = EventRecorder(self.cluster, identity="replica-0")
-        self.controller = Controller(
+        self.controller = RunController(
             cache=self.cache,
             cluster=self.cluster,
             workers=FakeWorkers(),

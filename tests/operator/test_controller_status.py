@@ -10,14 +10,16 @@ from hypothesis import strategies as st
 
 from api_objects import merged, run_raw
 from controller_harness import KEY, STATUS, ControllerHarness
-from gala_operator.actions import Actions, RunEvent
+from gala_operator.actions import Actions, KubernetesEvent
 from gala_operator.controller import CONFLICT_REQUEUE_SECONDS
 from gala_operator.kube.client import ApiError
 from gala_operator.kube.patches import compute_merge_patch, without_nulls
 
 
 def test_events_are_posted_only_if_the_status_was_written() -> None:
-    actions = Actions(status=STATUS, events=(RunEvent(type="Normal", reason="RingFormed", message="2 learners"),))
+    actions = Actions(
+        status=STATUS, events=(KubernetesEvent(type="Normal", reason="RingFormed", message="2 learners"),)
+    )
     world = ControllerHarness(lambda run, observed: actions)
     world.see(run_raw())
     world.cluster.fail("patch", "GalaRun/status", ApiError(500, "InternalError", "away"))
@@ -29,7 +31,9 @@ def test_events_are_posted_only_if_the_status_was_written() -> None:
 
 
 def test_an_event_that_cannot_be_posted_does_not_fail_the_reconcile() -> None:
-    actions = Actions(status=STATUS, events=(RunEvent(type="Normal", reason="RingFormed", message="2 learners"),))
+    actions = Actions(
+        status=STATUS, events=(KubernetesEvent(type="Normal", reason="RingFormed", message="2 learners"),)
+    )
     world = ControllerHarness(lambda run, observed: actions)
     world.see(run_raw())
     world.cluster.fail("create", "Event", ApiError(403, "Forbidden", "no"))
@@ -88,7 +92,7 @@ def test_the_status_is_sent_again_after_another_client_changed_it() -> None:
 
 @pytest.mark.parametrize("change", ["replaced", "edited"])
 def test_a_status_decided_for_an_old_version_is_not_written_to_the_new_one(change: str) -> None:
-    event = RunEvent(type="Warning", reason="Failed", message="left out")
+    event = KubernetesEvent(type="Warning", reason="Failed", message="left out")
     world = ControllerHarness(lambda run, observed: Actions(status={"state": "Failed"}, events=(event,)))
     world.see(run_raw())
 
@@ -108,7 +112,7 @@ def test_a_status_decided_for_an_old_version_is_not_written_to_the_new_one(chang
 
 
 def test_a_status_for_a_run_that_was_deleted_meanwhile_is_no_error_and_no_event() -> None:
-    actions = Actions(status=STATUS, events=(RunEvent(type="Normal", reason="RingFormed", message="2"),))
+    actions = Actions(status=STATUS, events=(KubernetesEvent(type="Normal", reason="RingFormed", message="2"),))
     world = ControllerHarness(lambda run, observed: actions)
     world.cache.put("GalaRun", run_raw())
     world.reconcile()

@@ -5,7 +5,7 @@ from dataclasses import fields
 import pytest
 
 from gala.errors import UsageError
-from gala.spec.pod.worker import Worker
+from gala.spec.pod.worker import WorkerSettings
 from gala_operator.settings import OperatorSettings
 
 SERVICE_LINKS = {
@@ -68,7 +68,7 @@ def test_every_setting_is_read() -> None:
     }
     assert len(environment) == len(fields(OperatorSettings))
     assert OperatorSettings.from_environment(environment) == OperatorSettings(
-        run_defaults=Worker(priority_class_name="low", pod_template={}),
+        run_defaults=WorkerSettings(priority_class_name="low", pod_template={}),
         namespaces=("a", "b-2"),
         namespace="gala-system",
         identity="gala-operator-abc",

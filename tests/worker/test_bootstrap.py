@@ -31,7 +31,7 @@ SHIPPED = {
     "sched.py": b"raise SystemExit('shadows the standard library')",
     "data/a": b"data",
 }
-PACKED = bundle.Bundle(data=bundle.pack(SHIPPED))
+PACKED = bundle.PackedBundle(data=bundle.pack(SHIPPED))
 
 
 @pytest.fixture(autouse=True)

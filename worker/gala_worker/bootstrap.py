@@ -24,7 +24,7 @@ import tenacity
 from humanize import naturalsize
 
 from gala import names, spec, storage
-from gala.code import Bundle, activation, bundle
+from gala.code import PackedBundle, activation, bundle
 from gala.code.requirements import IndexUnavailableError
 from gala.errors import GalaError, UsageError, describe_io_error
 from gala.plan import RunPlan
@@ -84,7 +84,7 @@ def set_up(plan_file: Path, output_dir: Path, mount: Path) -> dict[str, str]:
     packed, deadline = None, time.monotonic() + OUTAGE_SECONDS
     if (section := code.bundle) is not None:
         data = _read_mounted(section, mount) if section.object_names else _download(plan, section, deadline)
-        packed, kept = Bundle(data=data), output_dir / bundle.locate(section.sha256)
+        packed, kept = PackedBundle(data=data), output_dir / bundle.locate(section.sha256)
         log.info("code: %s, sha256 %s", naturalsize(len(data), binary=True), section.sha256)
         if not kept.is_file() or kept.read_bytes() != data:
             atomic.make_folder(kept.parent)

@@ -41,7 +41,7 @@ def dashboard(
 
     from gala.dashboard.cluster import ClusterSource
     from gala.dashboard.folders import FolderSource
-    from gala.dashboard.model import Source
+    from gala.dashboard.model import RunSource
     from gala.dashboard.server import listen
     from gala.processes.signals import Interrupts
     from gala.remote.client import RemoteCluster
@@ -52,7 +52,7 @@ def dashboard(
     for folder in folders or ():
         if not os.path.isdir(folder):  # noqa: PTH112 pathlib raises for some unreadable paths
             raise UsageError(f"there is no folder {folder}; give a run's folder, or one that contains runs")
-    sources: dict[str, Source] = {"local": FolderSource(folders or [DEFAULT_OUTPUT])}
+    sources: dict[str, RunSource] = {"local": FolderSource(folders or [DEFAULT_OUTPUT])}
     note = ""
     # Downloads may still be writing into it at the end.
     with tempfile.TemporaryDirectory(prefix="gala-dashboard-", ignore_cleanup_errors=True) as scratch:

@@ -9,14 +9,14 @@ user's modules and what they depend on; `selection`, `ignore_rules` and `reposit
 """
 
 from gala.code.activation import ENV_DIRECTORY, ENV_PACKAGES, LocalCode, list_own_import_path, prepare_local, select
-from gala.code.bundle import Bundle
+from gala.code.bundle import PackedBundle
 from gala.code.packing import pack_run
 
 __all__ = [
     "ENV_DIRECTORY",
     "ENV_PACKAGES",
-    "Bundle",
     "LocalCode",
+    "PackedBundle",
     "list_own_import_path",
     "pack_run",
     "prepare_local",

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from gala.code import bundle, modules, packing, project, requirements
-from gala.code.bundle import Bundle
+from gala.code.bundle import PackedBundle
 from gala.code.manifest import Manifest
 from gala.errors import SpecError, UsageError
 from gala.pickled import code_file
@@ -130,7 +130,7 @@ def select(run_dir: Path, spec: RunSpec, *, echo: Echo = print_to_stderr) -> Pat
 
 
 def set_up(
-    code: Code, packed: Bundle | None, cache: Path, *, echo: Echo, seconds: float | None = None
+    code: Code, packed: PackedBundle | None, cache: Path, *, echo: Echo, seconds: float | None = None
 ) -> dict[str, str]:
     """Unpack the bundle and install the missing requirements below `cache`, unless they are there already.
 
@@ -210,7 +210,7 @@ def _describe_projects(manifest: Manifest, packages: str, cache: Path) -> Iterat
             yield folder
 
 
-def _read_bundle(run_dir: Path, code: Code) -> Bundle | None:
+def _read_bundle(run_dir: Path, code: Code) -> PackedBundle | None:
     """Return a stored run's bundle. Its folder is the user's own if that still has the same files."""
     if code.bundle is None:
         return None
@@ -221,7 +221,7 @@ def _read_bundle(run_dir: Path, code: Code) -> Bundle | None:
             raise UsageError(f"{stored} is missing; it holds the run's code, so copy or fetch the whole run folder")
         # Only the user's folder has the ignored data files that a local run may have read.
         folders = (Path.cwd(), Path(os.path.realpath(code.path or ".")))
-        return Bundle(
+        return PackedBundle(
             data=packed.data, folder=next((each for each in folders if bundle.is_copy(packed.data, each)), None)
         )
     except OSError as error:

@@ -35,7 +35,7 @@ _SHOWN: Final = 8
 
 
 @dataclass(frozen=True, kw_only=True)
-class Bundle:
+class PackedBundle:
     """A packed bundle, with the facts that the user is told about it."""
 
     data: bytes = field(repr=False)

@@ -22,7 +22,7 @@ GALA_FILE: Final = ".galaignore"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Rule:
+class IgnoreRule:
     """One line of an ignore file."""
 
     source: str
@@ -58,10 +58,10 @@ class Rule:
 class Scope:
     """The rules that apply to the entries of one folder."""
 
-    git_rules: tuple[Rule, ...] = ()
-    gala_rules: tuple[Rule, ...] = ()
+    git_rules: tuple[IgnoreRule, ...] = ()
+    gala_rules: tuple[IgnoreRule, ...] = ()
     repository: Repository | None = None
-    inherited: Rule | None = None
+    inherited: IgnoreRule | None = None
     """The rule that ignores the folder or one above it. Only tracked files and re-included paths escape it."""
 
     @classmethod
@@ -80,7 +80,7 @@ class Scope:
                 scope = scope.enter(each, None)
         return scope
 
-    def enter(self, folder: Path, rule: Rule | None) -> Scope:
+    def enter(self, folder: Path, rule: IgnoreRule | None) -> Scope:
         """Return the scope of a folder in this one, about which `rule` has decided. Raises: OSError."""
         git_rules, repository = self.git_rules, self.repository
         if os.path.exists(folder / ".git"):  # noqa: PTH110 - never raises
@@ -98,7 +98,7 @@ class Scope:
             inherited=inherited,
         )
 
-    def find_rule(self, path: Path, *, is_folder: bool) -> Rule | None:
+    def find_rule(self, path: Path, *, is_folder: bool) -> IgnoreRule | None:
         """Return the rule that decides about an entry: the last one of .galaignore that matches, or else git's."""
         if rule := _find_last(self.gala_rules, path, is_folder):
             return rule
@@ -106,14 +106,14 @@ class Scope:
         is_gits = rule is not None and rule.ignores and rule.source == GIT_FILE
         return None if is_gits and self.repository is not None and self.repository.tracks(path) else rule
 
-    def has_exceptions(self, folder: Path, rule: Rule | None) -> bool:
+    def has_exceptions(self, folder: Path, rule: IgnoreRule | None) -> bool:
         """Return whether a folder, which `rule` ignores, holds tracked files or may hold re-included ones."""
         if any(not each.ignores and each.may_match_below(folder.as_posix()) for each in self._list_rules_beyond(rule)):
             return True
         is_gits = rule is None or rule.source == GIT_FILE
         return is_gits and self.repository is not None and self.repository.tracks_below(folder)
 
-    def _list_rules_beyond(self, ignoring: Rule | None) -> tuple[Rule, ...]:
+    def _list_rules_beyond(self, ignoring: IgnoreRule | None) -> tuple[IgnoreRule, ...]:
         """Return the rules of .galaignore that hold inside a folder that `ignoring` names.
 
         `!data/levels.txt` does, unless it precedes `ignoring`. `!*.txt` does not: it would reach into every build
@@ -124,12 +124,12 @@ class Scope:
         return tuple(each for index, each in enumerate(rules) if each.ignores or (each.depth != 0 and index >= start))
 
 
-def _find_last(rules: Sequence[Rule], path: Path, is_folder: bool) -> Rule | None:
+def _find_last(rules: Sequence[IgnoreRule], path: Path, is_folder: bool) -> IgnoreRule | None:
     text = path.as_posix()
     return next((rule for rule in reversed(rules) if rule.matches(text, is_folder=is_folder)), None)
 
 
-def _read(file: Path, base: Path, source: str) -> list[Rule]:
+def _read(file: Path, base: Path, source: str) -> list[IgnoreRule]:
     from pathspec import GitIgnoreSpec  # slow to import, and most commands pack nothing
 
     if not os.path.isfile(file):  # noqa: PTH113 - never raises
@@ -148,7 +148,7 @@ def _read(file: Path, base: Path, source: str) -> list[Rule]:
         if not compiled or (regex := getattr(compiled[0], "regex", None)) is None:
             continue
         rules.append(
-            Rule(
+            IgnoreRule(
                 source=source,
                 base=base.as_posix().rstrip("/") + "/",
                 pattern=pattern,

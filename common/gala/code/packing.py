@@ -20,10 +20,10 @@ from gala.code import (
     selection,
     sources,
 )
-from gala.code.bundle import Bundle
+from gala.code.bundle import PackedBundle
 from gala.code.manifest import Manifest
 from gala.code.selection import SECRET, Selection
-from gala.code.sources import Source
+from gala.code.sources import SourceFolder
 from gala.errors import Problem, SpecError, UsageError
 from gala.spec import RunSpec
 from gala.spec.code import CREDENTIALS_REMEDY, URL_CREDENTIALS, Code, list_problems
@@ -34,7 +34,7 @@ _VARIABLES: Final = re.compile(r"([\w.-]*:)?\$\{[A-Z0-9_]+\}:?")
 
 def pack_run(
     spec: RunSpec, file: Path | None, files: Mapping[str, bytes] | None = None, *, for_pods: bool = False
-) -> Bundle | None:
+) -> PackedBundle | None:
     """Pack the local files that a run needs. Return None if it needs none.
 
     A spec that has a bundle already is not packed again: the result is that bundle, if it is in the run folder that
@@ -86,17 +86,19 @@ def _find_base(file: Path | None) -> Path:
     return (file.parent if file is not None and file.is_file() else Path()).resolve()
 
 
-def read_stored(run_dir: Path, sha256: str) -> Bundle | None:
+def read_stored(run_dir: Path, sha256: str) -> PackedBundle | None:
     """Return a run folder's bundle, or None if it is not there. Raises: OSError; UsageError if it has another hash."""
     stored = run_dir / bundle.locate(sha256)
     if not stored.is_file():
         return None
     data = stored.read_bytes()
     bundle.verify(data, sha256, stored)
-    return Bundle(data=data)
+    return PackedBundle(data=data)
 
 
-def _pack(spec: RunSpec, code: Code, file: Path | None, extra: Mapping[str, bytes], for_pods: bool) -> Bundle | None:
+def _pack(
+    spec: RunSpec, code: Code, file: Path | None, extra: Mapping[str, bytes], for_pods: bool
+) -> PackedBundle | None:
     base, named = _find_base(file), modules.list_named_modules(spec)
     root = _find_root(code, base)
     homes = _find_homes(spec, root, file, for_pods)
@@ -142,7 +144,7 @@ def _pack(spec: RunSpec, code: Code, file: Path | None, extra: Mapping[str, byte
         notes += [f"pods install what they lack of: {listed}"] if (listed := wanted.describe()) else []
         notes += _check_for_pods(spec, wanted, described, files, imported)
     folders = {each.folder for each in used} or {Path.cwd()}
-    return Bundle(
+    return PackedBundle(
         data=bundle.pack(files),
         files=tuple(sorted(files)),
         left_out=left_out,
@@ -151,14 +153,14 @@ def _pack(spec: RunSpec, code: Code, file: Path | None, extra: Mapping[str, byte
     )
 
 
-def _find_homes(spec: RunSpec, root: Path, file: Path | None, for_pods: bool) -> dict[str, Source]:
+def _find_homes(spec: RunSpec, root: Path, file: Path | None, for_pods: bool) -> dict[str, SourceFolder]:
     """Return the source of each named module that is local."""
     code, named = spec.code or Code(), modules.list_named_modules(spec)
     # Without a path, modules are looked up in the working directory first, as a learner of `gala run` does.
     folders = list(dict.fromkeys([*([root] if code.path else []), Path.cwd(), _find_base(file)]))
     if not for_pods and spec.code is None and not needs_project(spec, file):  # it runs in the user's own environment
         found = {each: next((one for one in folders if modules.find_file([one], each)), None) for each in named}
-        return {module: Source(folder=folder) for module, folder in found.items() if folder is not None}
+        return {module: SourceFolder(folder=folder) for module, folder in found.items() if folder is not None}
     homes = sources.find_homes(named, folders)
     if for_pods and not spec.worker.image and not pod_checks.sets_python_path(spec) and len(homes) < len(named):
         required = {line.name for line in requirements.collect(code, root, Manifest()).lines if line.requirement}
@@ -167,7 +169,7 @@ def _find_homes(spec: RunSpec, root: Path, file: Path | None, for_pods: bool) ->
     return homes
 
 
-def _describe(used: Sequence[Source], shipped: Path | None) -> tuple[Manifest, list[str]]:
+def _describe(used: Sequence[SourceFolder], shipped: Path | None) -> tuple[Manifest, list[str]]:
     """Return the manifest for the sources, and notes. `shipped` is the folder that is shipped whole, if any."""
     dependencies, projects, notes = list[str](), dict[str, str](), list[str]()
     for found in (source.project for source in used if source.project is not None):

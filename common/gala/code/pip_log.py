@@ -36,7 +36,7 @@ _BUILD_FAILED: Final = re.compile(r"\s*ERROR: .* exited with -?\d+")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Findings:
+class PipFindings:
     """The causes of a failure that pip's debug log shows and its normal output hides."""
 
     outage: str = ""
@@ -45,7 +45,7 @@ class Findings:
     """The last lines of the first build that failed."""
 
 
-def read(file: Path, *, has_own_hashes: bool = False, is_cut_short: bool = False) -> Findings:
+def read(file: Path, *, has_own_hashes: bool = False, is_cut_short: bool = False) -> PipFindings:
     """Read a log, which may be missing.
 
     Args:
@@ -65,7 +65,7 @@ def read(file: Path, *, has_own_hashes: bool = False, is_cut_short: bool = False
                 recent.append(line)
     if is_cut_short and not outage and recent and _RETRYING in recent[-1]:
         outage = "it does not respond"
-    return Findings(outage=outage, build_output=build_output)
+    return PipFindings(outage=outage, build_output=build_output)
 
 
 def _describe_outage(line: str) -> str:

@@ -16,7 +16,7 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Final
 
 from gala.code import modules, requirement_lines, requirements
-from gala.code.requirement_lines import ARCHIVE, FIND_LINKS, Line, normalise
+from gala.code.requirement_lines import ARCHIVE, FIND_LINKS, RequirementLine, normalise
 from gala.errors import Problem, SpecError
 from gala.spec import RunSpec
 from gala.support.installation import DISTRIBUTIONS, EXTRA_MODULES
@@ -47,7 +47,7 @@ def sets_python_path(spec: RunSpec) -> bool:
     return any(variable.name == "PYTHONPATH" for variable in spec.worker.env)
 
 
-def check_requirements(spec: RunSpec, lines: Sequence[Line]) -> list[str]:
+def check_requirements(spec: RunSpec, lines: Sequence[RequirementLine]) -> list[str]:
     """Return warnings about the lines that a pod would install. Raises: SpecError for those that cannot work there."""
     lines = [line for line in lines if line.applies(IMAGE_MARKERS)]
     refused = list(_find_contradictions(lines))
@@ -62,7 +62,7 @@ def check_requirements(spec: RunSpec, lines: Sequence[Line]) -> list[str]:
     return [f"warning: {problem}" for problem in doubts]
 
 
-def check_find_links(lines: Iterable[Line], root: Path, shipped: Collection[str]) -> Iterator[str]:
+def check_find_links(lines: Iterable[RequirementLine], root: Path, shipped: Collection[str]) -> Iterator[str]:
     """Yield a warning for each `--find-links` in the folder `root` whose packages are not among the `shipped` paths.
 
     pip ignores such a folder, and may find the packages in an index.
@@ -96,7 +96,7 @@ def check_submodules(named: Iterable[str], shipped: Collection[str]) -> None:
 
 
 def check_modules(
-    spec: RunSpec, lines: Sequence[Line], named: Iterable[str], imported: Iterable[str] = ()
+    spec: RunSpec, lines: Sequence[RequirementLine], named: Iterable[str], imported: Iterable[str] = ()
 ) -> list[str]:
     """Return warnings about the modules that are not shipped, and that nothing is known to bring to a pod.
 
@@ -138,7 +138,7 @@ def _find_providers() -> dict[str, list[str]]:
     return {top: list(filter(None, names)) for top, names in found.items() if any(names) and modules.is_users(top)}
 
 
-def _list_distributions(lines: Iterable[Line]) -> tuple[set[str], bool]:
+def _list_distributions(lines: Iterable[RequirementLine]) -> tuple[set[str], bool]:
     """Return the distributions that the lines bring, going by this machine's, and whether it has them all."""
     seen, pending, are_all_known = set[tuple[str, str]](), list(lines), True
     while pending:
@@ -155,7 +155,7 @@ def _list_distributions(lines: Iterable[Line]) -> tuple[set[str], bool]:
     return {name for name, _ in seen}, are_all_known
 
 
-def _check_location(spec: RunSpec, line: Line) -> Problem | None:
+def _check_location(spec: RunSpec, line: RequirementLine) -> Problem | None:
     if line.path and not line.relative_path:
         mounts = spec.worker.pod_template.spec.volume_mounts if spec.worker.pod_template else ()
         if any(PurePosixPath(posixpath.normpath(line.path)).is_relative_to(mount.mount_path) for mount in mounts):
@@ -170,7 +170,7 @@ def _check_location(spec: RunSpec, line: Line) -> Problem | None:
     return None
 
 
-def _find_contradictions(lines: Iterable[Line]) -> Iterator[Problem]:
+def _find_contradictions(lines: Iterable[RequirementLine]) -> Iterator[Problem]:
     """Yield a problem for each line that allows no version together with GALA's bounds, or with an earlier line."""
     earlier = [(each, "GALA") for each in requirements.list_bounds(DISTRIBUTIONS[0])]
     for line in lines:

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from gala.code import requirement_lines
-from gala.code.requirement_lines import Line, format_extras, normalise
+from gala.code.requirement_lines import RequirementLine, format_extras, normalise
 from gala.errors import Problem, SpecError, describe_exception
 from gala.support.paths import relative
 
@@ -48,7 +48,7 @@ class Project:
         """Return whether its dependencies, and those of `extras`, are known without a build."""
         return self.dependencies is not None and all(normalise(extra) in self.extras for extra in extras)
 
-    def list_lines(self, extras: tuple[str, ...] = ()) -> list[Line]:
+    def list_lines(self, extras: tuple[str, ...] = ()) -> list[RequirementLine]:
         """Return its dependencies with those of `extras`, and of the extras that these name in turn."""
         lines, seen = [], set(map(normalise, extras))
         pending = [*(self.dependencies or ()), *(text for extra in sorted(seen) for text in self.extras.get(extra, ()))]

@@ -34,7 +34,7 @@ _QUERY: Final = re.compile(r"(://[^\s?]+\?)\S+")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Line:
+class RequirementLine:
     """One requirement, or one option of a requirements file."""
 
     text: str
@@ -106,14 +106,14 @@ def redact(text: str) -> str:
     return _QUERY.sub(r"\1****", URL_CREDENTIALS.sub("****", text))
 
 
-def list_given(code: Code) -> list[Line]:
+def list_given(code: Code) -> list[RequirementLine]:
     """Return the lines of `spec.code.requirements`."""
     return [
         parse(text.strip(), f"spec.code.requirements[{index}]") for index, text in enumerate(code.requirements or ())
     ]
 
 
-def read(root: Path, name: str | None, files: list[Path], *, is_constraint: bool = False) -> Iterator[Line]:
+def read(root: Path, name: str | None, files: list[Path], *, is_constraint: bool = False) -> Iterator[RequirementLine]:
     """Yield the lines of the requirements file `name` and of those that it includes, and add the files to `files`.
 
     Raises: SpecError if a file is missing or outside `root`; OSError.
@@ -146,7 +146,7 @@ def read(root: Path, name: str | None, files: list[Path], *, is_constraint: bool
         frozen_name = ""
 
 
-def parse(text: str, field: str) -> Line:
+def parse(text: str, field: str) -> RequirementLine:
     """Parse a requirement or a single option. Of an invalid one, only the text is known."""
     from packaging.requirements import InvalidRequirement, Requirement
 
@@ -154,14 +154,14 @@ def parse(text: str, field: str) -> Line:
     if found := re.fullmatch(r"(-[a-z]|--[a-z-]+)[\s=]*(.*)", text):
         option = _SHORT.get(found[1], found[1])
         if option not in _WITH_LOCATION:
-            return Line(text=text, field=field, option=option)
+            return RequirementLine(text=text, field=field, option=option)
         target = "".join(_split_words(found[2])[:1])
         if option != EDITABLE:
-            return Line(text=text, field=field, option=option, location=target)
+            return RequirementLine(text=text, field=field, option=option, location=target)
     else:
         target = re.split(r"\s+--[a-z]", text)[0]  # such as --hash
         target, marker, *_ = (*re.split(r"\s*;\s+|\s+;" if "://" in target else r"\s*;", target, maxsplit=1), "")
-    line = Line(text=text, field=field, option=option, marker=marker.strip())
+    line = RequirementLine(text=text, field=field, option=option, marker=marker.strip())
     if named := _NAMED_LOCATION.fullmatch(target):
         name, extras, location = named[1], named[2], named[3]
     elif option or re.search(r"[/\\]|^(\.|file:)", target) or ARCHIVE.search(target.partition("[")[0]):

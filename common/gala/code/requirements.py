@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 
 from gala.code import pip_log, project, requirement_lines
 from gala.code.manifest import Manifest
-from gala.code.requirement_lines import Line, format_extras, redact
+from gala.code.requirement_lines import RequirementLine, format_extras, redact
 from gala.errors import GalaError, RunError, UsageError
 from gala.spec.code import Code
 from gala.support.installation import DISTRIBUTIONS
@@ -59,8 +59,8 @@ class Wanted:
 
     folder: Path
     """The bundle's top, at which relative paths start."""
-    lines: tuple[Line, ...]
-    projects: tuple[tuple[Line, project.Project], ...] = ()
+    lines: tuple[RequirementLine, ...]
+    projects: tuple[tuple[RequirementLine, project.Project], ...] = ()
     """The lines that name a folder whose dependencies could be read, and are among `lines`."""
     files: tuple[Path, ...] = ()
     """The requirements files that were read."""
@@ -99,8 +99,8 @@ def collect(code: Code, folder: Path, manifest: Manifest, *, for_pods: bool = Fa
     if not is_locked:
         own = [requirement_lines.parse(text, PROJECT_FIELD) for text in manifest.dependencies]
         pending += [line for line in own if for_pods or not _is_at_hand(line, manifest)]
-    lines: list[Line] = []
-    projects: dict[tuple[Path, tuple[str, ...]], tuple[Line, project.Project]] = {}
+    lines: list[RequirementLine] = []
+    projects: dict[tuple[Path, tuple[str, ...]], tuple[RequirementLine, project.Project]] = {}
     while pending:
         line = pending.pop(0)
         place = Path(os.path.normpath(folder / line.relative_path))
@@ -120,13 +120,13 @@ def collect(code: Code, folder: Path, manifest: Manifest, *, for_pods: bool = Fa
     return Wanted(folder=folder, lines=kept, projects=tuple(projects.values()), files=tuple(files))
 
 
-def _is_at_hand(line: Line, manifest: Manifest) -> bool:
+def _is_at_hand(line: RequirementLine, manifest: Manifest) -> bool:
     """Return whether a project's path or URL is that of an installed package, which pip would fetch or build again."""
     names = [line.name] if line.name else list(manifest.projects) if line.relative_path == "." else []
     return bool(line.location and names) and all(map(find_distribution, names))
 
 
-def _move(line: Line, folder: str) -> Line:
+def _move(line: RequirementLine, folder: str) -> RequirementLine:
     """Return a line of the project in `folder` with its path relative to the bundle's top."""
     if not line.relative_path:
         return line
@@ -186,7 +186,7 @@ def install(wanted: Wanted, environment: Path, *, seconds: float | None = None) 
     options = ["--constraint", _write_lines(environment / "constraints.txt", constraints)]
     deadline, installed = None if seconds is None else time.monotonic() + seconds, []
     others = [line for line in wanted.lines if not line.is_constraint]
-    steps: list[tuple[list[Line], list[str], Mapping[str, str]]] = []
+    steps: list[tuple[list[RequirementLine], list[str], Mapping[str, str]]] = []
     if not all(_is_met(line, "", set()) for line in wanted.lines):
         steps.append((others, options, {}))
     if wanted.projects:
@@ -233,7 +233,7 @@ def _run_pip(
         )
         if result.returncode < 0:
             what = f"pip was ended by signal {-result.returncode}, perhaps for lack of memory"
-            raise _describe_failure(what, result.stdout, pip_log.Findings())
+            raise _describe_failure(what, result.stdout, pip_log.PipFindings())
         if result.returncode != 0:
             findings = pip_log.read(log_file, has_own_hashes=any(_HASH.search(line.text) for line in wanted.lines))
             raise _describe_failure("pip has failed", result.stdout, findings)
@@ -246,7 +246,7 @@ def _run_pip(
     return installed[1].split() if installed else []
 
 
-def _is_met(line: Line, extra: str, seen: set[str]) -> bool:
+def _is_met(line: RequirementLine, extra: str, seen: set[str]) -> bool:
     """Return whether a line leaves pip nothing to do, with its extras. A path or a URL always leaves something."""
     if line.option not in ("", requirement_lines.EDITABLE):
         return line.option not in (requirement_lines.REQUIREMENT, requirement_lines.CONSTRAINT)
@@ -276,7 +276,7 @@ def _find_python_with_pip() -> str:
     return sys.executable if importlib.util.find_spec("pip") else getattr(sys, "_base_executable", sys.executable)
 
 
-def _describe_failure(what: str, output: bytes, findings: pip_log.Findings) -> GalaError:
+def _describe_failure(what: str, output: bytes, findings: pip_log.PipFindings) -> GalaError:
     text = pip_log.OMITTED_OUTPUT.sub(lambda _: findings.build_output, output.decode(errors="replace"))
     lines = [" ".join(line.split()) for line in redact(text).splitlines()]
     lines = [line if len(line) <= 300 else f"{line[:180]} ... {line[-110:]}" for line in lines]

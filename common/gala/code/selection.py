@@ -10,7 +10,7 @@ from typing import Final
 
 from gala import names
 from gala.code import bundle, ignore_rules, manifest
-from gala.code.ignore_rules import Rule, Scope
+from gala.code.ignore_rules import IgnoreRule, Scope
 from gala.spec import credentials
 from gala.support.paths import relative
 
@@ -45,7 +45,7 @@ class Selection:
         self.left_out: dict[str, str] = {}
         self.warnings: dict[str, None] = {}
         """An ordered set."""
-        self._exceptions: dict[Rule, bool] = {}
+        self._exceptions: dict[IgnoreRule, bool] = {}
         """The `!` rules of .galaignore in the root and below it, and whether each has matched an entry."""
 
     def add_folder(self, folder: Path) -> None:
@@ -90,7 +90,7 @@ class Selection:
         rule = self._find_rule(file)
         return rule is not None and rule.ignores and rule.source == ignore_rules.GALA_FILE
 
-    def _find_rule(self, file: Path) -> Rule | None:
+    def _find_rule(self, file: Path) -> IgnoreRule | None:
         return Scope.open(self.root, file.parent).find_rule(file, is_folder=False)
 
     def _is_asked_for(self, file: Path) -> bool:
@@ -131,7 +131,7 @@ class Selection:
             warning = f"tracked files of {repository.top} that match an ignore rule are left out: {repository.failure}"
             self.warnings[f"warning: {warning}"] = None
 
-    def _find_reason(self, path: Path, rule: Rule | None, scope: Scope, entered: tuple[Path, ...]) -> str:
+    def _find_reason(self, path: Path, rule: IgnoreRule | None, scope: Scope, entered: tuple[Path, ...]) -> str:
         """Return the reason for leaving out an entry that is not ignored, or ""."""
         target = Path(os.path.realpath(path))
         # A junction of Windows is a link too. A link to itself resolves to itself.
@@ -169,7 +169,7 @@ def narrow(left_out: Mapping[str, str], root: Path, shipped: Collection[str]) ->
             yield name, reason
 
 
-def _is_vouched_for(rule: Rule | None) -> bool:
+def _is_vouched_for(rule: IgnoreRule | None) -> bool:
     return rule is not None and rule.source == ignore_rules.GALA_FILE and not rule.ignores
 
 

@@ -18,7 +18,7 @@ USUAL_FOLDER: Final = "src"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Source:
+class SourceFolder:
     """A folder whose files lie at the top of a bundle."""
 
     folder: Path
@@ -33,7 +33,7 @@ class Source:
         return [self.folder, *(self.folder / path for path in self.import_paths)]
 
 
-def read(folder: Path, named: Sequence[str]) -> Source:
+def read(folder: Path, named: Sequence[str]) -> SourceFolder:
     """Describe a folder, for a run that names the modules `named`. Raises: SpecError, OSError."""
     found = _read_project(folder)
     paths = list(found.source_folders if found else ())
@@ -49,12 +49,12 @@ def read(folder: Path, named: Sequence[str]) -> Source:
         around = read(outer, named)
         found = around.project if folder in around.roots else None
     paths = [path for path in dict.fromkeys(paths) if (folder / path).is_dir()]
-    return Source(folder=folder, import_paths=tuple(paths), project=found)
+    return SourceFolder(folder=folder, import_paths=tuple(paths), project=found)
 
 
-def find_homes(named: Sequence[str], folders: Iterable[Path]) -> dict[str, Source]:
+def find_homes(named: Sequence[str], folders: Iterable[Path]) -> dict[str, SourceFolder]:
     """Return the first of the folders that has each module, if any has. Raises: SpecError, OSError."""
-    homes: dict[str, Source] = {}
+    homes: dict[str, SourceFolder] = {}
     for folder in dict.fromkeys(folders):
         if len(homes) < len(named):
             source = read(folder, named)

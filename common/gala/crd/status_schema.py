@@ -396,7 +396,7 @@ class PinnedStorage(Record):
     secret_name: str | None = field("Secret with the credentials.", maxLength=253)
 
 
-class Refusal(Record):
+class RefusedRequest(Record):
     """A request of the operator that did not succeed."""
 
     reason: str = field("Refused, or NameTaken if an unrelated object has a child's name.", str, maxLength=256)
@@ -485,7 +485,9 @@ class RunStatus(Record):
     )
     results: ResultsStatus = field("Status of the pod that makes the final model.", ResultsStatus.empty)
     final_model: FinalModel | None = field("The averaged model and its score.")
-    refusal: Refusal | None = field("Reason why the operator's last request for a child failed; absent if none did.")
+    refusal: RefusedRequest | None = field(
+        "Reason why the operator's last request for a child failed; absent if none did."
+    )
     suspension_loss: str | None = field(
         f"Reason why suspending the run loses training: {', '.join(get_args(SuspensionLoss))}. Absent if it loses"
         " none, or the run is active.",

@@ -14,8 +14,8 @@ from typing import Any, Final
 from gala import plan
 from gala.crd.status_schema import FinalModel
 from gala.dashboard.history import MAX_EVENTS, build_history
-from gala.dashboard.mirror import Answer, RunMirror
-from gala.dashboard.model import LOG_LINES, History, RunDetail, RunRow, list_results
+from gala.dashboard.mirror import RunMirror, StatusAnswer
+from gala.dashboard.model import LOG_LINES, RunDetail, RunHistory, RunRow, list_results
 from gala.dashboard.ring import build_ring
 from gala.display.table import LOST_STATES, LearnerRow, RunSnapshot
 from gala.errors import ForbiddenError, GalaError, NotFoundError
@@ -39,7 +39,7 @@ FRESH_SECONDS: Final = 10.0
 
 
 class ClusterSource:
-    """A `Source`. A run's id is its name."""
+    """A `RunSource`. A run's id is its name."""
 
     title = "Cluster"
     refresh_seconds = 2.0
@@ -80,10 +80,10 @@ class ClusterSource:
             settings=flatten(run.spec if document is None else document.document()["spec"]),
         )
 
-    def read_history(self, run_id: str, metric: str = RETURN, x: str = STEPS) -> History:
+    def read_history(self, run_id: str, metric: str = RETURN, x: str = STEPS) -> RunHistory:
         run, mirror = self._open(run_id)
         records = _load_records(run, mirror)
-        history = History() if records is None else build_history(records, _list_losses(run), metric, x)
+        history = RunHistory() if records is None else build_history(records, _list_losses(run), metric, x)
         events = list(history.events)
         with contextlib.suppress(ForbiddenError):  # the learners' own events remain
             notices = run.recorded.notices or ()  # the page lists them already
@@ -169,7 +169,7 @@ def _load_records(run: RunView, mirror: RunMirror) -> Run | None:
     return load_run(mirror.folder) if any(mirror.folder.glob("learner-*")) else None
 
 
-def _refine(run: RunView, row: LearnerRow, pod: Pod | None, answer: Answer | None) -> LearnerRow:
+def _refine(run: RunView, row: LearnerRow, pod: Pod | None, answer: StatusAnswer | None) -> LearnerRow:
     """Add a learner's last answer to the operator's row. `pod` is None unless it is known to be running."""
     has_trained = answer is not None or bool(row.steps or row.detail)
     if pod is not None and answer is not None and answer.pod_uid == pod.uid:

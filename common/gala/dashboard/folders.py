@@ -12,7 +12,7 @@ from typing import Final
 
 from gala import names
 from gala.dashboard.history import build_history
-from gala.dashboard.model import LOG_LINES, History, RunDetail, RunRow, list_results
+from gala.dashboard.model import LOG_LINES, RunDetail, RunHistory, RunRow, list_results
 from gala.dashboard.ring import build_ring
 from gala.display.table import FAULTY_STATES, LOST_STATES, RunSnapshot
 from gala.errors import GalaError, NotFoundError
@@ -44,7 +44,7 @@ _MESSAGES: Final = {
 
 
 class FolderSource:
-    """A `Source`. A run's id is the path of its folder."""
+    """A `RunSource`. A run's id is the path of its folder."""
 
     title = "This machine"
     refresh_seconds = 0.5
@@ -81,7 +81,7 @@ class FolderSource:
             settings=flatten(run.spec),
         )
 
-    def read_history(self, run_id: str, metric: str = RETURN, x: str = STEPS) -> History:
+    def read_history(self, run_id: str, metric: str = RETURN, x: str = STEPS) -> RunHistory:
         run = self.read_records(run_id)
         command = shlex.join(["gala", "evaluate", run_id, "--video", f"{run_id}/video.gif"])
         return replace(

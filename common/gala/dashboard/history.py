@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from statistics import fmean
 from typing import Final, NamedTuple
 
-from gala.dashboard.model import History, Mark, RunDetail, RunRow
+from gala.dashboard.model import Mark, RunDetail, RunHistory, RunRow
 from gala.display.bottleneck import find_bottleneck
 from gala.formats.run_events import RunEvent
 from gala.report import comparison, metrics
@@ -63,7 +63,7 @@ class Comparison:
     """The ids of the selected runs that their source does not have."""
 
 
-def build_history(run: Run, reported: Sequence[RunEvent], metric: str, x: str) -> History:
+def build_history(run: Run, reported: Sequence[RunEvent], metric: str, x: str) -> RunHistory:
     """Return the curve and the events of a run that `gala.report.clock.load_run` has read."""
     account = RunEvents(run, reported)
     losses = account.losses[-MAX_EVENTS:]
@@ -71,7 +71,7 @@ def build_history(run: Run, reported: Sequence[RunEvent], metric: str, x: str) -
     greedy = [record for record in run.evaluations if record.get("mode") == "greedy" and metric in _EVALUATED]
     scores = [Mark(get_number(record, x), get_number(record, _EVALUATED[metric])) for record in greedy]
     bottleneck = find_bottleneck(list(filter(None, map(average_usage, run.learners))), run.spec)
-    return History(
+    return RunHistory(
         curve=_build_curve(run, metric, x),
         evaluations=sorted(mark for mark in scores if math.isfinite(sum(mark)))[:: 1 + len(scores) // MAX_POINTS],
         losses=[Mark(at, loss.rank) for at, loss in zip(places, losses, strict=False)],

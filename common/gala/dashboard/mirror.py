@@ -40,7 +40,7 @@ _report_lock: Final = threading.Lock()
 """matplotlib's settings are global."""
 
 
-class Answer(NamedTuple):
+class StatusAnswer(NamedTuple):
     """A learner's /status."""
 
     status: WorkerStatus
@@ -53,7 +53,7 @@ class RunMirror:
     """The copy for one GalaRun. `ask_learners` and `update_files` may run at the same time, each in one thread."""
 
     def __init__(self, cluster: RemoteCluster, folder: Path) -> None:
-        self.answers: dict[int, Answer] = {}
+        self.answers: dict[int, StatusAnswer] = {}
         self.final_logs: dict[int, list[str]] = {}
         """The logs of an ended run by rank. They may come from the storage, as whole files."""
         self.refusal = ""
@@ -144,7 +144,7 @@ class RunMirror:
                 connection.download("/status", body, max_bytes=MAX_STATUS_BYTES)
                 status = WorkerStatus.read(json_object(body.getvalue()) or {})
                 if (status.uid, status.rank) == (plan.run_uid, rank):
-                    self.answers[rank], self.refusal = Answer(status, pod.uid, time.monotonic()), ""
+                    self.answers[rank], self.refusal = StatusAnswer(status, pod.uid, time.monotonic()), ""
                     self._copy_metrics(connection, run, rank)
         except (GalaError, OSError) as error:
             # Any other error means that the learner is starting or has just ended, which the operator reports.

@@ -77,7 +77,7 @@ class RunRow:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Learner:
+class RingNode:
     """A learner in the picture of the ring: its `LearnerRow`, in the light of its neighbours' edges."""
 
     rank: int
@@ -103,12 +103,12 @@ class Edge(NamedTuple):
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Ring:
+class RingPicture:
     """The learners and their edges at one moment."""
 
     shape: str
     """The type of the gossip topology, `Star` or `All-reduce`."""
-    learners: Sequence[Learner]
+    learners: Sequence[RingNode]
     edges: Sequence[Edge]
     omitted_edges: int = 0
 
@@ -118,7 +118,7 @@ class RunDetail:
     """The present state of one run."""
 
     row: RunRow
-    ring: Ring | None
+    ring: RingPicture | None
     """None until the run has a plan."""
     message: str = ""
     warnings: Sequence[str] = ()
@@ -135,7 +135,7 @@ class Mark(NamedTuple):
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class History:
+class RunHistory:
     """The past of one run, and its results. The curve and the marks are those of the metric and axis in the request."""
 
     curve: Sequence[Point] = ()
@@ -160,7 +160,7 @@ class History:
     """The reason why something is missing."""
 
 
-class Source(Protocol):
+class RunSource(Protocol):
     """A place that has runs. Its methods may be slow, are called from several threads, and raise GalaError."""
 
     title: str
@@ -171,7 +171,7 @@ class Source(Protocol):
 
     def read_run(self, run_id: str) -> RunDetail: ...
 
-    def read_history(self, run_id: str, metric: str = RETURN, x: str = STEPS) -> History:
+    def read_history(self, run_id: str, metric: str = RETURN, x: str = STEPS) -> RunHistory:
         """`metric` and `x` are keys of train records; see `gala.report.metrics`."""
 
     def read_records(self, run_id: str) -> Run | None:
@@ -181,7 +181,7 @@ class Source(Protocol):
         """Return the last `LOG_LINES` lines of a learner's log."""
 
     def find_folder(self, run_id: str) -> Path:
-        """Return the folder that has the run's `History.results`."""
+        """Return the folder that has the run's `RunHistory.results`."""
 
 
 def list_results(folder: Path) -> dict[str, str]:

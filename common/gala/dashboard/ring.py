@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from gala.algorithms import ALGORITHMS
-from gala.dashboard.model import Edge, Learner, Ring
+from gala.dashboard.model import Edge, RingNode, RingPicture
 from gala.display.table import ACTIVE_STATES, LOST_STATES, LearnerRow, RunSnapshot
 from gala.plan import RunPlan
 
@@ -20,7 +20,7 @@ _CONDITIONS: Final = {"pending": "starting", "stopping": "stopped", "leaving": "
 )
 
 
-def build_ring(plan: RunPlan, snapshot: RunSnapshot) -> Ring:
+def build_ring(plan: RunPlan, snapshot: RunSnapshot) -> RingPicture:
     """Return the ring of the plan's learners."""
     traits, known = ALGORITHMS[plan.spec.algorithm], {row.rank: row for row in snapshot.learners}
     rows = [known.get(rank) or LearnerRow(rank=rank, state="starting") for rank in plan.ranks]
@@ -46,7 +46,7 @@ def build_ring(plan: RunPlan, snapshot: RunSnapshot) -> Ring:
         elif condition in ACTIVE_STATES:
             condition = "waiting" if is_blocked else _judge_active(row, speeds, is_bypassed=rank in bypassed)
         learners.append(
-            Learner(
+            RingNode(
                 rank=rank,
                 role=traits.role(rank),
                 node=row.node,
@@ -61,7 +61,7 @@ def build_ring(plan: RunPlan, snapshot: RunSnapshot) -> Ring:
         )
     shape = plan.spec.topology.type if traits.gossips else "Star" if traits.server_role else "All-reduce"
     shown = edges if len(edges) <= MAX_EDGES else _keep_nearest(edges, len(learners))
-    return Ring(shape=shape, learners=learners, edges=shown, omitted_edges=len(edges) - len(shown))
+    return RingPicture(shape=shape, learners=learners, edges=shown, omitted_edges=len(edges) - len(shown))
 
 
 def _judge_active(row: LearnerRow, speeds: Mapping[int, float], *, is_bypassed: bool) -> str:

@@ -33,7 +33,7 @@ from urllib.parse import parse_qsl
 
 from gala import names
 from gala.dashboard.history import Compared, Comparison, build_comparison
-from gala.dashboard.model import RESULT_TYPES, Source, list_results
+from gala.dashboard.model import RESULT_TYPES, RunSource, list_results
 from gala.dashboard.refresher import Refresher
 from gala.errors import GalaError, NotFoundError, UnreachableError, UsageError
 from gala.processes.ports import LOOPBACK
@@ -60,7 +60,7 @@ class DashboardServer(ThreadingHTTPServer):
     allow_reuse_address = sys.platform != "win32"  # there it would share a port that is in use
     request_queue_size = 64
 
-    def __init__(self, sources: Mapping[str, Source], port: int, note: str = "") -> None:
+    def __init__(self, sources: Mapping[str, RunSource], port: int, note: str = "") -> None:
         self.sources = sources
         self.note = note
         """The reason why there is no cluster among the sources."""
@@ -78,7 +78,7 @@ class DashboardServer(ThreadingHTTPServer):
         return f"http://{LOOPBACK}:{self.server_address[1]}/"
 
 
-def listen(sources: Mapping[str, Source], port: int | None, note: str = "") -> DashboardServer:
+def listen(sources: Mapping[str, RunSource], port: int | None, note: str = "") -> DashboardServer:
     """Open `port`, or else the first free one of `DEFAULT_PORTS`. Raises: UsageError."""
     for candidate in DEFAULT_PORTS if port is None else [port]:
         try:
@@ -162,7 +162,7 @@ class _Handler(BaseHTTPRequestHandler):
             raise NotFoundError("there is no such page")
         self._send_reading(reads[path], source.refresh_seconds)
 
-    def _find_source(self, name: str) -> Source:
+    def _find_source(self, name: str) -> RunSource:
         if name not in self.server.sources:
             raise NotFoundError("there is no such page or source")
         return self.server.sources[name]
@@ -215,7 +215,7 @@ def _read_report(path: Path, theme: str) -> bytes:
     return page.replace(b"(prefers-color-scheme: dark)", b"all" if theme == "dark" else b"not all", 1)
 
 
-def _compare(sources: Mapping[str, Source], keys: Sequence[str], metric: str, x: str) -> Comparison:
+def _compare(sources: Mapping[str, RunSource], keys: Sequence[str], metric: str, x: str) -> Comparison:
     """Find the runs by their uids. An id is relative to the working directory, so it only tells copies apart."""
     compared, missing = [], []
     unused = [replace(row, source=name) for name, source in sources.items() for row in source.list_runs()]

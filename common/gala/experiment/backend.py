@@ -10,7 +10,7 @@ from gala.formats.experiment_index import State
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class RunStatus:
+class RunProgress:
     """A run's state and progress."""
 
     state: State
@@ -36,7 +36,7 @@ class Backend(Protocol):
     side_by_side: int
     """The largest number of runs that share a machine; 0 if unknown."""
 
-    def sight(self, run: PlannedRun) -> RunStatus:
+    def sight(self, run: PlannedRun) -> RunProgress:
         """Return the run's current status, whether this process or an earlier one started it."""
 
     def start(self, run: PlannedRun, *, afresh: bool) -> str:

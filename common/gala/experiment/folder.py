@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from gala import names
 from gala.errors import GalaError, UsageError, summarise_error, translate_read_errors
-from gala.experiment.backend import RunStatus
+from gala.experiment.backend import RunProgress
 from gala.experiment.matrix import PlannedRun
 from gala.formats.experiment_index import DEFINITION_FILE, INDEX_FILE, Index
 from gala.run_folder.changes import changed_fields, describe_changes, with_bundle_of
@@ -83,18 +83,18 @@ class ExperimentFolder:
             if entry.name not in expected and (entry / names.RUN_FILE).is_file()
         )
 
-    def read_status(self, run: PlannedRun) -> RunStatus:
+    def read_status(self, run: PlannedRun) -> RunProgress:
         """Return a run's status on disk. An active run reads as interrupted, since its files look the same."""
         directory = self.run_directory(run.name)
         try:
             record = directory.read_record()
             if record is None or not directory.spec_file.exists():
-                return RunStatus(state="waiting")
+                return RunProgress(state="waiting")
             # The document has every field of the GALA version that wrote it, which may differ from this one.
             existing = parse(loader.read(directory.spec_file), unknown="ignore")
         except GalaError as error:
-            return RunStatus(state="failed", reason=summarise_error(error))
-        return RunStatus(
+            return RunProgress(state="failed", reason=summarise_error(error))
+        return RunProgress(
             state=record.state if record.state in ("finished", "failed") else "interrupted",
             steps=read_steps(directory.path),
             wall_seconds=record.wall_seconds,

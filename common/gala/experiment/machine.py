@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from gala.display.remarks import MODE_PREFIX, NETWORK_PREFIX, NOTICE_PREFIX
-from gala.experiment.backend import RunStatus
+from gala.experiment.backend import RunProgress
 from gala.experiment.folder import ExperimentFolder
 from gala.experiment.matrix import PlannedRun
 from gala.local.process import WorkerProcess
@@ -38,7 +38,7 @@ class LocalBackend:
         """Maps a run's name to its index in `_cores`."""
         self.side_by_side = jobs
 
-    def sight(self, run: PlannedRun) -> RunStatus:
+    def sight(self, run: PlannedRun) -> RunProgress:
         """Return the run's status from its folder and, if it was started here, its process."""
         process = self._processes.get(run.name)
         if process is None:
@@ -48,7 +48,7 @@ class LocalBackend:
         if code is None:
             events = (line.partition(" ")[2] for line in process.last_lines())  # without the time
             remarks = tuple(event for event in events if event.startswith((MODE_PREFIX, NETWORK_PREFIX, NOTICE_PREFIX)))
-            return RunStatus(state="running", steps=found.steps, wall_seconds=found.wall_seconds, remarks=remarks)
+            return RunProgress(state="running", steps=found.steps, wall_seconds=found.wall_seconds, remarks=remarks)
         del self._processes[run.name]
         self._slots.pop(run.name, None)
         if found.state == "finished" and not (code > 0 and found.changes):
@@ -61,7 +61,7 @@ class LocalBackend:
         else:
             last = process.last_line().removeprefix("error: ")
             reason = "" if stopped else last or f"gala run ended with exit code {code}"
-        return RunStatus(
+        return RunProgress(
             state="interrupted" if stopped else "failed",
             steps=found.steps,
             wall_seconds=found.wall_seconds,

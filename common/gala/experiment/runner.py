@@ -28,7 +28,7 @@ from gala.errors import (
     describe_io_error,
     summarise_error,
 )
-from gala.experiment.backend import Backend, RunStatus
+from gala.experiment.backend import Backend, RunProgress
 from gala.experiment.folder import ExperimentFolder
 from gala.experiment.matrix import Expansion, PlannedRun
 from gala.experiment.table import build_live_view, format_progress_line
@@ -102,7 +102,7 @@ def load_statuses(expansion: Expansion, folder: ExperimentFolder) -> None:
     for run in expansion.runs:
         entry, status = run.entry, folder.read_status(run)
         if status.changes:
-            status = RunStatus(state="waiting", reason=status.changes)
+            status = RunProgress(state="waiting", reason=status.changes)
         _update_entry(entry, status)
         if entry.state == "interrupted" and folder.run_directory(run.name).is_live():
             entry.state = "running"
@@ -168,7 +168,7 @@ class _Runner:
                 changed.append(f"{run.name}: {status.changes}")
                 self._to_restart.add(run.name)
                 run.entry.side_by_side = 0
-                status = RunStatus(state="waiting")
+                status = RunProgress(state="waiting")
             _update_entry(run.entry, status)
             if status.state == "running":
                 self._active.append(run)
@@ -223,7 +223,7 @@ class _Runner:
             except LoginError:
                 raise
             except GalaError as error:
-                status = RunStatus(state="failed", reason=summarise_error(error), steps=entry.steps)
+                status = RunProgress(state="failed", reason=summarise_error(error), steps=entry.steps)
             if self._backend.goes_on:  # its only note is that of an outage
                 self._note = ""
             before = entry.state
@@ -267,7 +267,7 @@ class _Runner:
             except LoginError:
                 raise
             except GalaError as error:
-                _update_entry(entry, RunStatus(state="failed", reason=summarise_error(error), steps=entry.steps))
+                _update_entry(entry, RunProgress(state="failed", reason=summarise_error(error), steps=entry.steps))
                 self._display.log(f"{name} {_describe_end(entry)}")
                 continue
             self._last_contact = time.monotonic()
@@ -367,7 +367,7 @@ class _Runner:
             self._display.log(f"the index cannot be written: {error.strerror}")
 
 
-def _update_entry(entry: RunEntry, status: RunStatus) -> None:
+def _update_entry(entry: RunEntry, status: RunProgress) -> None:
     entry.state, entry.reason = status.state, status.reason
     entry.steps, entry.wall_seconds = status.steps, status.wall_seconds
 

@@ -1,6 +1,6 @@
 """The protocol between a host and the leader: HTTPS requests by the host, each with the token and its version.
 
-    GET  /setup                              `Setup`, once for each session of the leader
+    GET  /setup                              `HostSetup`, once for each session of the leader
     POST /host                               a `Report`, answered with `Orders`; 410 if the session is over
     GET, PUT /learners/<rank>/<incarnation>  the learner's folder (`transfer`); 410 if that process is not ordered
     GET, PUT /learners/<rank>/0              only its replay buffer, for any host; a PUT only adds parts
@@ -40,7 +40,7 @@ class _Message(BaseModel):
     model_config = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
 
 
-class Setup(_Message):
+class HostSetup(_Message):
     """All that a host needs before it can start learners."""
 
     session: str

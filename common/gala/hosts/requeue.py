@@ -32,7 +32,7 @@ _LINE: Final = re.compile(r"(\d+) (running|stopped|ended) (\d+) (\d+) (.*)\n", r
 
 
 @dataclass(kw_only=True, slots=True)
-class Attempt:
+class RunAttempt:
     """The line of one run."""
 
     restart: int = 0
@@ -71,7 +71,7 @@ def is_count_known() -> bool:
 
 
 @contextlib.contextmanager
-def record_attempt(directory: RunDirectory, report: Callable[[str], None], *, is_shared: bool) -> Iterator[Attempt]:
+def record_attempt(directory: RunDirectory, report: Callable[[str], None], *, is_shared: bool) -> Iterator[RunAttempt]:
     """Record the run as running, and after the block as ended, unless it has changed the `state`.
 
     The run's lock must be held.
@@ -82,10 +82,10 @@ def record_attempt(directory: RunDirectory, report: Callable[[str], None], *, is
     Raises: RunError if the job has started too often without progress.
     """
     if not (_find_script_folder() or is_shared):
-        yield Attempt(run_dir=directory.path)
+        yield RunAttempt(run_dir=directory.path)
         return
     file = find_folder(directory.path) / hashlib.sha256(bytes(directory.path)).hexdigest()[:16]
-    attempt = _read(file) or Attempt(run_dir=directory.path)
+    attempt = _read(file) or RunAttempt(run_dir=directory.path)
 
     def write() -> None:
         if (steps := directory.saved_steps()) not in (0, attempt.steps):  # 0 until it is restored from its storage
@@ -160,9 +160,11 @@ def find_folder(run_dir: Path) -> Path:
     return _find_script_folder() or run_dir / f"{names.SLURM_PREFIX}job-{find_job()}"
 
 
-def _read(file: Path) -> Attempt | None:
+def _read(file: Path) -> RunAttempt | None:
     with contextlib.suppress(OSError):
         if found := _LINE.fullmatch(os.fsdecode(file.read_bytes())):
             restart, state, steps, starts, path = found.groups()
-            return Attempt(restart=int(restart), state=state, steps=int(steps), starts=int(starts), run_dir=Path(path))
+            return RunAttempt(
+                restart=int(restart), state=state, steps=int(steps), starts=int(starts), run_dir=Path(path)
+            )
     return None

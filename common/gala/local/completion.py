@@ -12,7 +12,7 @@ from gala.errors import HostsLostError, RunError, UsageError
 from gala.formats.simulator_restarts import ACTIONS_AT_FAULT
 from gala.local.forks import ForkServer
 from gala.local.process import WorkerProcess
-from gala.local.session_state import Session
+from gala.local.session_state import LaunchSession
 from gala.local.stored_run import StoredRun
 from gala.local.supervisor import Outcome
 from gala.processes import trackers
@@ -27,7 +27,7 @@ PROGRESS_PREFIX = '{"event": "playing"'
 """The prefix that tells the evaluation's progress lines from an environment's output."""
 
 
-def conclude(session: Session, outcome: Outcome) -> int:
+def conclude(session: LaunchSession, outcome: Outcome) -> int:
     """End a session whose workers have exited, and return the exit code. Raises: UsageError, RunError."""
     name = session.run.metadata.name
     if session.supervisor.usage_error is not None:
@@ -45,7 +45,7 @@ def conclude(session: Session, outcome: Outcome) -> int:
     raise session.failure_type((failure or f"no learner of {name} is left: {session.supervisor.last_failure}") + rest)
 
 
-def _report_stop(session: Session) -> int:
+def _report_stop(session: LaunchSession) -> int:
     session.write_record("stopped")
     how = "killed" if session.interrupts.is_repeated else "stopped"
     steps = session.directory.saved_steps()  # may be fewer than were taken, after a kill or on a full disk
@@ -60,7 +60,7 @@ def _report_stop(session: Session) -> int:
     return session.interrupts.exit_code
 
 
-def _finish(session: Session) -> int:
+def _finish(session: LaunchSession) -> int:
     session.monitor.global_steps = max(session.monitor.global_steps, session.ends_at or session.run.spec.total_steps)
     session.note = "the learners have finished; averaging and evaluating the final model"
     session.display.log(session.note)
@@ -119,7 +119,7 @@ def _find_card_time(directory: RunDirectory) -> int | None:
     return directory.card_file.stat().st_mtime_ns if directory.card_file.exists() else None
 
 
-def _store_results(session: Session, stored: StoredRun) -> bool:
+def _store_results(session: LaunchSession, stored: StoredRun) -> bool:
     """Wait until the results are stored. Return False after a stop signal. Raises: RunError after the deadline."""
 
     def should_stop() -> bool:
@@ -143,7 +143,7 @@ def _store_results(session: Session, stored: StoredRun) -> bool:
     return is_stored
 
 
-def _on_evaluation_progress(session: Session, progress: str) -> None:
+def _on_evaluation_progress(session: LaunchSession, progress: str) -> None:
     now = time.monotonic()
     session.check_directory()
     session.count_wall_clock(now)
@@ -153,7 +153,7 @@ def _on_evaluation_progress(session: Session, progress: str) -> None:
     session.refresh_display(now, evaluation=progress)
 
 
-def shut_down(session: Session) -> None:
+def shut_down(session: LaunchSession) -> None:
     """Stop all workers after an error, giving each time to write a checkpoint. None may outlive the launcher."""
     try:
         until = time.monotonic() + session.options.timeouts.stop

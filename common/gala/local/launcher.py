@@ -38,7 +38,7 @@ from gala.local import completion, preparation
 from gala.local.admission import admit, amend, foreign_directory_error, with_defaults_of_plan
 from gala.local.debug import shrink
 from gala.local.hosts.listener import Listen, Listener
-from gala.local.session_state import CallbackError, Commands, LauncherIntervals, LaunchOptions, Session
+from gala.local.session_state import CallbackError, Commands, LauncherIntervals, LaunchOptions, LaunchSession
 from gala.local.stored_run import StoredRun
 from gala.local.watch import WatchLoop
 from gala.processes import trackers
@@ -255,7 +255,7 @@ class Launcher(LaunchOptions):
 
     def run_to_end(self) -> int:
         """Start the workers, wait until they have exited and return the exit code. Call it once; raises as `start`."""
-        with contextlib.closing(Session(self)) as session, session.interrupts, session.display:
+        with contextlib.closing(LaunchSession(self)) as session, session.interrupts, session.display:
             session.take_snapshot(time.monotonic())
             warnings = preparation.prepare(session)
             if warnings is None:

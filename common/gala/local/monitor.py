@@ -27,7 +27,7 @@ MEASURED_SECONDS: Final = 30.0
 """The time from the first time shares to the line that names the bottleneck."""
 
 
-class Monitor:
+class RunMonitor:
     """Builds the run's snapshots, and reports each warning, remark and event once."""
 
     def __init__(self, directory: RunDirectory, display: Display) -> None:

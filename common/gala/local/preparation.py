@@ -12,7 +12,7 @@ from gala.formats import conventions
 from gala.local.check import check_environment
 from gala.local.forks import start_fork_server
 from gala.local.process import choose_directory
-from gala.local.session_state import Commands, Session
+from gala.local.session_state import Commands, LaunchSession
 from gala.run_folder import summaries
 from gala.run_folder.changes import describe_changes
 from gala.support import atomic
@@ -22,7 +22,7 @@ SHORT_RUN_STEPS: Final = 250_000
 """A longer run hardly notices the seconds that the final evaluation's imports take, and keeps their memory free."""
 
 
-def prepare(session: Session) -> list[str] | None:
+def prepare(session: LaunchSession) -> list[str] | None:
     """Mark a new run, write `files` and check the environment. Return its warnings, or None after a stop signal.
 
     Unless it returns warnings, the output folder is left as this command found it. The check follows admission
@@ -59,7 +59,7 @@ def prepare(session: Session) -> list[str] | None:
     return warnings
 
 
-def _start_final_server(session: Session) -> None:
+def _start_final_server(session: LaunchSession) -> None:
     """Let a second core import the final evaluation's libraries. No code of the user's runs before training ends."""
     finalize, is_short = session.options.commands.finalize, session.run.spec.total_steps <= SHORT_RUN_STEPS
     gains = is_short and session.cores > 1 and session.leader is None  # a leader may wait long for its hosts
@@ -69,7 +69,7 @@ def _start_final_server(session: Session) -> None:
         session.final_server = start_fork_server(environment, directory, module=finalize[-1])
 
 
-def _check_environment(session: Session) -> list[str]:
+def _check_environment(session: LaunchSession) -> list[str]:
     if session.run.spec.trainer is not None or session.options.debug or not session.options.commands.check:
         return []
     return check_environment(
@@ -82,7 +82,7 @@ def _check_environment(session: Session) -> list[str]:
     )
 
 
-def _undo_preparation(session: Session, previous: Mapping[Path, bytes | None]) -> str:
+def _undo_preparation(session: LaunchSession, previous: Mapping[Path, bytes | None]) -> str:
     """Restore the files of a resumed or replaced run, or remove a new one. Return a message suffix, or ""."""
     if session.directory.is_lock_lost():
         return ""
@@ -99,7 +99,7 @@ def _undo_preparation(session: Session, previous: Mapping[Path, bytes | None]) -
     return restored
 
 
-def announce_start(session: Session) -> None:
+def announce_start(session: LaunchSession) -> None:
     """Show what is about to train, and what has changed since the last session."""
     spec = session.run.spec
     verb = "resumes" if session.options.admission.resumed else "starts"

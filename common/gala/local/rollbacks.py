@@ -11,7 +11,7 @@ from gala.local.status import DOWN_STATES, PolledStatus, build_row
 from gala.local.supervisor import Supervisor
 
 
-class Rollback(NamedTuple):
+class LocalRollback(NamedTuple):
     """A loss of training, in global steps."""
 
     from_steps: int
@@ -27,13 +27,13 @@ class Rollback(NamedTuple):
 class RollbackWatch:
     """Follows which learners have the run's training in memory."""
 
-    current: Rollback | None = None
+    current: LocalRollback | None = None
     """The last rollback, until a learner trains again."""
     _holders: dict[int, PolledStatus] = field(default_factory=dict)
 
     def check(
         self, supervisor: Supervisor, statuses: Mapping[int, PolledStatus], saved_steps: Callable[[], int], now: float
-    ) -> Rollback | None:
+    ) -> LocalRollback | None:
         """Return the rollback since the last call, if there was one."""
         before, self._holders = self._holders, {}
         for rank in supervisor.learners.keys() & statuses.keys() & set(supervisor.stateful_ranks):
@@ -47,5 +47,5 @@ class RollbackWatch:
             cause = f"learner {rank} {supervisor.unsaved_exits[rank]}"
             if complaint := complaints.find_unsaved(before[rank].parsed.complaints):
                 cause = f"learner {rank} ended unsaved: {complaint}"
-            self.current = Rollback(steps, saved, cause)
+            self.current = LocalRollback(steps, saved, cause)
         return self.current

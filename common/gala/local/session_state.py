@@ -26,7 +26,7 @@ from gala.local.debug import InProcessWorker, find_rank
 from gala.local.energy import EnergyMeter
 from gala.local.forks import RUN_MODULE, ForkServer
 from gala.local.hosts.listener import Listener
-from gala.local.monitor import Monitor
+from gala.local.monitor import RunMonitor
 from gala.local.process import WorkerProcess
 from gala.local.stored_run import StoredRun
 from gala.local.supervisor import Supervisor
@@ -102,7 +102,7 @@ class LaunchOptions:
     """Notices about the document, for a new run."""
 
 
-class Session:
+class LaunchSession:
     """The changing state of one session of a run, from admission until the launcher exits."""
 
     def __init__(self, options: LaunchOptions) -> None:
@@ -131,7 +131,7 @@ class Session:
         """None on a single machine, and until `invite_hosts`."""
         self._own_ranks = range(names.MAX_LEARNERS) if options.listener is None else options.listener.blocks.first
         self.display = Display(options.console, line_seconds=options.intervals.line, live=not options.debug)
-        self.monitor = Monitor(self.directory, self.display)
+        self.monitor = RunMonitor(self.directory, self.display)
         self.supervisor = Supervisor(
             spawn=self._spawn,
             report=self.display.log,

@@ -11,7 +11,7 @@ from gala.errors import SpecError
 from gala.formats import notices
 from gala.local.debug import InProcessWorker
 from gala.local.reload import LiveDocument
-from gala.local.session_state import CallbackError, Session
+from gala.local.session_state import CallbackError, LaunchSession
 from gala.local.supervisor import Outcome
 from gala.plan import RunPlan, plan
 from gala.spec import parse
@@ -21,7 +21,7 @@ from gala.spec.parsing import loader
 class WatchLoop:
     """Keeps the plan and the workers in line with the document, several times a second."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: LaunchSession) -> None:
         self._session = session
         self._document = LiveDocument(session.directory, session.display.log)
         self._epoch = session.options.admission.epoch

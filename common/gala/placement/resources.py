@@ -17,7 +17,7 @@ from gala.spec import Environment, RunSpec
 from gala.spec.learning import DEFAULT_BUFFER_STEPS
 from gala.spec.pod.init_containers import InitContainer, SidecarResources
 from gala.spec.pod.quantity import parse_quantity
-from gala.spec.pod.worker import GPU_RESOURCE, Resources, Worker, is_extended_resource
+from gala.spec.pod.worker import GPU_RESOURCE, Resources, WorkerSettings, is_extended_resource
 from gala.support.plural import format_plural
 
 
@@ -69,7 +69,7 @@ def resolve_resources(spec: RunSpec, rank: int, defaults: ResourceDefaults | Non
     return own.model_copy(update={"requests": {**requests, **own.requests}})
 
 
-def resolve_sidecars(worker: Worker, defaults: ResourceDefaults | None) -> Worker:
+def resolve_sidecars(worker: WorkerSettings, defaults: ResourceDefaults | None) -> WorkerSettings:
     """Return `worker` with default requests for each sidecar that names neither CPU nor memory."""
     if defaults is None or worker.pod_template is None or not worker.sidecars:
         return worker
@@ -86,7 +86,7 @@ def resolve_sidecars(worker: Worker, defaults: ResourceDefaults | None) -> Worke
     return worker.model_copy(update={"pod_template": template.model_copy(update={"spec": pod})})
 
 
-def list_sidecar_devices(worker: Worker) -> list[str]:
+def list_sidecar_devices(worker: WorkerSettings) -> list[str]:
     """Return the extended resources, such as GPUs, that sidecars ask for. A resource claim counts as a GPU."""
     limits = (name for each in worker.sidecars if each.resources for name in each.resources.limits)
     claimed = (GPU_RESOURCE for each in worker.sidecars if each.claim_names)

@@ -15,7 +15,7 @@ import yaml
 from humanize import naturalsize
 
 from gala import names, spec, storage
-from gala.code import Bundle, modules, pack_run, pod_checks, requirements
+from gala.code import PackedBundle, modules, pack_run, pod_checks, requirements
 from gala.code.bundle import SIZE_REMEDY, locate
 from gala.code.manifest import Manifest
 from gala.errors import Problem, SpecError, UsageError
@@ -39,11 +39,11 @@ Echo = Callable[[str], None]
 class Shipment:
     """A bundle, and the place in which the pods will look for it."""
 
-    bundle: Bundle
+    bundle: PackedBundle
     section: spec.Bundle
 
     @classmethod
-    def choose(cls, bundle: Bundle, run_name: str, *, printed: bool = False) -> Shipment:
+    def choose(cls, bundle: PackedBundle, run_name: str, *, printed: bool = False) -> Shipment:
         """Choose the place by the bundle's size. `printed` is for manifests that kubectl will apply."""
         size, name, parts = len(bundle.data), f"{run_name}-code-{bundle.sha256[:10]}", None
         if size > MAX_SECRET_BYTES:
@@ -109,7 +109,7 @@ class Shipment:
 
 def pack_document(
     document: Mapping[str, Any], file: Path | None, files: Mapping[str, bytes] | None = None
-) -> Bundle | None:
+) -> PackedBundle | None:
     """Pack the local files that a document needs in a cluster; see `gala.code.pack_run`. None if it needs none.
 
     A document without `spec.code` that sets PYTHONPATH for its pods has its own way to them, such as a volume.
@@ -184,7 +184,7 @@ def list_missing_modules(document: Mapping[str, Any]) -> list[str]:
 
 def render_manifests(
     document: Mapping[str, Any],
-    bundle: Bundle | None,
+    bundle: PackedBundle | None,
     *,
     namespace: str | None = None,
     upload: bool = False,
@@ -226,10 +226,10 @@ def render_manifests(
     for line in (*warnings, *(f"warning: {each}" for each in found if not each.path.startswith("spec.code"))):
         echo(line)
     # With escapes for all but ASCII, which the encoding of a pipe or a redirection cannot damage.
-    return yaml.dump_all([*parts, document], Dumper=_Dumper, sort_keys=False)
+    return yaml.dump_all([*parts, document], Dumper=_QuotingDumper, sort_keys=False)
 
 
-class _Dumper(yaml.SafeDumper):
+class _QuotingDumper(yaml.SafeDumper):
     """Writes no aliases, and quotes the strings that kubectl, unlike PyYAML, would read as numbers or booleans."""
 
     def ignore_aliases(self, data: Any) -> bool:
@@ -240,5 +240,5 @@ class _Dumper(yaml.SafeDumper):
         return self.represent_scalar("tag:yaml.org,2002:str", str(data), style=None if is_word else '"')
 
 
-_Dumper.add_representer(str, _Dumper.represent_str)
-_Dumper.add_multi_representer(str, _Dumper.represent_str)
+_QuotingDumper.add_representer(str, _QuotingDumper.represent_str)
+_QuotingDumper.add_multi_representer(str, _QuotingDumper.represent_str)

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from gala import names, spec, storage
-from gala.code import Bundle
+from gala.code import PackedBundle
 from gala.errors import GalaError, LoginError, SpecError, UnreachableError, UsageError, summarise_error
-from gala.experiment.backend import RunStatus
+from gala.experiment.backend import RunProgress
 from gala.experiment.folder import ExperimentFolder, describe_result_changes
 from gala.experiment.matrix import PlannedRun
 from gala.remote import code, fetch, submit
@@ -69,7 +69,7 @@ class ClusterBackend:
         self._starting: set[str] = set()
         """Runs that were submitted and have not been seen running yet."""
         self._blocked: set[str] = set()
-        self._bundles: dict[str, Bundle | None] = {}
+        self._bundles: dict[str, PackedBundle | None] = {}
         """The packed code by `code.cache_key`."""
 
     def pack_code(self, runs: Iterable[PlannedRun], file: Path | None) -> None:
@@ -86,7 +86,7 @@ class ClusterBackend:
                 for line in [] if bundle is None else bundle.describe():
                     self._echo(line)
 
-    def sight(self, run: PlannedRun) -> RunStatus:
+    def sight(self, run: PlannedRun) -> RunProgress:
         """Return a run's status from its folder if it was fetched, else from the cluster. Fetch it if it succeeded.
 
         A run that is being deleted counts as absent; `start` waits for the deletion.
@@ -108,13 +108,13 @@ class ClusterBackend:
         steps, seconds = shown.global_steps, shown.wall_seconds
         if changes:
             self._forget(run.name)
-            return RunStatus(state="waiting", changes=changes)
+            return RunProgress(state="waiting", changes=changes)
         if not existing.ended and not existing.refusal:
             self._track_capacity(run.name, existing)
-            return RunStatus(state="running", steps=steps, wall_seconds=seconds, remarks=tuple(existing.remarks))
+            return RunProgress(state="running", steps=steps, wall_seconds=seconds, remarks=tuple(existing.remarks))
         self._forget(run.name)
         reason = existing.failure if existing.ended else existing.refusal or ""
-        failed = RunStatus(state="failed", steps=steps, wall_seconds=seconds, reason=reason)
+        failed = RunProgress(state="failed", steps=steps, wall_seconds=seconds, reason=reason)
         return self._fetch_and_delete(run, existing.uid, failed) if existing.state == "Succeeded" else failed
 
     def start(self, run: PlannedRun, *, afresh: bool) -> str:
@@ -161,7 +161,7 @@ class ClusterBackend:
     def kill(self) -> None:
         """Do nothing: no process runs on this machine."""
 
-    def _fetch_and_delete(self, run: PlannedRun, uid: str, on_failure: RunStatus) -> RunStatus:
+    def _fetch_and_delete(self, run: PlannedRun, uid: str, on_failure: RunProgress) -> RunProgress:
         try:
             path = fetch.fetch_run(
                 self._cluster, run.name, output=self._folder.path, force=False, echo=lambda line: None

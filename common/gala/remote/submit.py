@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import tenacity
 
 from gala import names, spec, storage
-from gala.code import Bundle
+from gala.code import PackedBundle
 from gala.errors import ForbiddenError, GalaError, Problem, RunError, SpecError, UnreachableError, UsageError
 from gala.placement import memory
 from gala.placement.resources import describe_gpu_starvation
@@ -68,7 +68,7 @@ def submit_run(
     data: Mapping[str, Any],
     *,
     force: bool,
-    bundle: Bundle | None = None,
+    bundle: PackedBundle | None = None,
     no_code: bool = False,
     echo: code.Echo = lambda line: None,
 ) -> tuple[RunView, str]:
@@ -156,7 +156,7 @@ def list_warnings(run: RunView) -> list[str]:
     return [*spec.list_warnings(parsed, in_cluster=True), *of_size]
 
 
-def _find_unasked_code_refusal(cluster: RemoteCluster, data: Mapping[str, Any], bundle: Bundle) -> str:
+def _find_unasked_code_refusal(cluster: RemoteCluster, data: Mapping[str, Any], bundle: PackedBundle) -> str:
     """Return the cluster's refusal of a bundle that the document does not ask for, or "".
 
     A role that may write only GalaRuns must still be able to submit a run whose image has its modules.
@@ -172,7 +172,7 @@ def _find_unasked_code_refusal(cluster: RemoteCluster, data: Mapping[str, Any], 
 
 
 def _add_code(
-    body: Mapping[str, Any], bundle: Bundle | None, before: RunView | None
+    body: Mapping[str, Any], bundle: PackedBundle | None, before: RunView | None
 ) -> tuple[Mapping[str, Any], code.Shipment | None]:
     """Return the document with its bundle section, and the shipment if there is one. `before` is the updated run."""
     kept = None if before is None else code.find_section(before)

@@ -11,7 +11,7 @@ import numpy as np
 
 from gala import names
 from gala.report.clock import find_running_spans
-from gala.report.experiment import RunEntry
+from gala.report.experiment import ReportedRun
 from gala.report.read import Record, Run, get_number, read_lines
 from gala.report.series import EMPTY, Curve
 from gala.support.safe_json import mapping, text
@@ -53,7 +53,7 @@ def read_energy(run: Run) -> Curve:
     return Curve(moments, np.asarray(used))
 
 
-def add_energy(entry: RunEntry) -> RunEntry:
+def add_energy(entry: ReportedRun) -> ReportedRun:
     """Return the entry with the cumulative energy in kJ added to each train record in the measured period."""
     if entry.run is None:
         return entry

@@ -34,7 +34,7 @@ WAITING = "waiting"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RunEntry:
+class ReportedRun:
     """One run of an experiment."""
 
     name: str
@@ -80,7 +80,7 @@ class Experiment:
     """The figures to draw, as keys of `experiment_figures.registry.FIGURES`."""
     thresholds: Mapping[str, ConvergenceThreshold]
     """By environment id."""
-    entries: tuple[RunEntry, ...]
+    entries: tuple[ReportedRun, ...]
 
     @property
     def environments(self) -> tuple[str, ...]:
@@ -92,7 +92,7 @@ class Experiment:
         """The algorithm names, in order of first appearance."""
         return tuple(dict.fromkeys(entry.algorithm for entry in self.entries))
 
-    def get_entries(self, environment: str) -> tuple[RunEntry, ...]:
+    def get_entries(self, environment: str) -> tuple[ReportedRun, ...]:
         """Return the runs of one environment."""
         return tuple(entry for entry in self.entries if entry.environment == environment)
 
@@ -146,7 +146,7 @@ def read_experiment(directory: Path, read: Callable[[Path], Run] = load_run) -> 
     )
 
 
-def _read_entry(directory: Path, record: Record, read: Callable[[Path], Run]) -> RunEntry | None:
+def _read_entry(directory: Path, record: Record, read: Callable[[Path], Run]) -> ReportedRun | None:
     name = text(record, "name")
     # The name is used as a path, so it must not lead outside the experiment directory.
     if not name or name != Path(name).name or name == "..":
@@ -157,7 +157,7 @@ def _read_entry(directory: Path, record: Record, read: Callable[[Path], Run]) ->
         run = read(directory / name) if state != WAITING else None
     if run is not None:
         state = _STATE_FROM_RUN_FILE.get(text(run.state, "state"), state)
-    return RunEntry(
+    return ReportedRun(
         name=name,
         factors={factor: str(level) for factor, level in mapping(record, "factors").items()},
         environment=text(record, "environment"),

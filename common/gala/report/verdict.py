@@ -23,7 +23,7 @@ _LOOKS: Final = {
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Limit:
+class LimitRow:
     """A declared limit, with each player's worst value and the episodes that broke it."""
 
     bounds: str
@@ -51,7 +51,7 @@ class Verdict:
     caveat: str = ""
     """A few words on what the label does not show."""
     fallback: str = ""
-    limits: Sequence[Limit] = ()
+    limits: Sequence[LimitRow] = ()
 
     @property
     def detail(self) -> str:
@@ -62,7 +62,7 @@ class Verdict:
 def read_verdict(card: Record) -> Verdict | None:
     """Return that of a card or of a status's `finalModel`; None if it has neither a controller nor limits."""
     rows = [
-        Limit(
+        LimitRow(
             bounds=limits.describe_bounds(row),
             model=limits.describe_player(mapping(row, "model")),
             controller=limits.describe_player(other) if (other := mapping(row, "controller")) else "",

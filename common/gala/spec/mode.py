@@ -24,7 +24,7 @@ _DIAGNOSTICS: Final = "diagnostics.everyUpdates"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Traits:
+class ModeFacts:
     """The facts about the environment and the policy on which the mode depends."""
 
     sees_images: bool = False
@@ -41,7 +41,7 @@ class Traits:
     """The steps in one move of a learner's simulators, if known. In a game, each agent makes one."""
 
     @classmethod
-    def guess(cls, spec: RunSpec) -> Traits:
+    def guess(cls, spec: RunSpec) -> ModeFacts:
         """Return the traits as far as the document shows them."""
         is_atari = names_atari_game(spec.environment.id) and not spec.environment.wrappers
         return cls(sees_images=trains_on_images(spec.model_dump(mode="json", by_alias=True)), is_native_atari=is_atari)
@@ -63,7 +63,7 @@ class Decision(NamedTuple):
     """One line, `field: consequence; remedy`, for each thing that the file asks for and the run does not get."""
 
 
-def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> Decision:
+def choose_mode(spec: RunSpec, traits: ModeFacts, began: Marks | None = None) -> Decision:
     """Decide the mode. A run that `began` earlier keeps its update and stepping, unless its spec asks for others."""
     algorithm = ALGORITHMS[spec.algorithm]
     if algorithm.replays:
@@ -155,7 +155,7 @@ def _choose_gain(spec: RunSpec, batch: Batch) -> float:
     return max(1.0, min(math.sqrt(sharing), most))
 
 
-def _choose_replay_mode(spec: RunSpec, traits: Traits) -> Decision:
+def _choose_replay_mode(spec: RunSpec, traits: ModeFacts) -> Decision:
     """Decide GALA-SAC's mode. Simulators in processes are independent by default, and step while it learns.
 
     Its learners make equally many gradient steps, whatever their own steps. The relay weighs parameters by those,
@@ -204,7 +204,7 @@ def _list_window_obstacles(spec: RunSpec) -> list[str]:
     return list(_select(obstacles))
 
 
-def _find_process_obstacle(traits: Traits) -> str:
+def _find_process_obstacle(traits: ModeFacts) -> str:
     if traits.is_native_atari:
         return "Atari games without wrappers run in threads"
     return "the debugger needs the simulators in its process" if traits.is_debugged else ""

@@ -54,7 +54,7 @@ from gala.spec.hooks import Callbacks, Tracking
 from gala.spec.learning import Diagnostics, Hyperparameters
 from gala.spec.parsing import loader, problems
 from gala.spec.parsing.schema import BY_ALGORITHM
-from gala.spec.pod.worker import CheckpointVolume, PodMetadata, Worker
+from gala.spec.pod.worker import CheckpointVolume, PodMetadata, WorkerSettings
 from gala.spec.policy import Policy, Trainer
 from gala.spec.storage import Storage
 from gala.spec.supervision import Supervision
@@ -264,8 +264,9 @@ class RunSpec(Section):
         description="Number format of the network's arithmetic; auto = the fastest that the hardware supports well. On"
         " a GPU, float32 means TF32 (10 mantissa bits) in convolutions and matrix products, where the GPU has it.",
     )
-    worker: Worker = Field(
-        default=Worker(), description="The pods that the learners run in. `gala run` reads only `gpus` and `cpuRoles`."
+    worker: WorkerSettings = Field(
+        default=WorkerSettings(),
+        description="The pods that the learners run in. `gala run` reads only `gpus` and `cpuRoles`.",
     )
     code: Code | None = Field(default=None, description="The user's files and pip requirements.")
     storage: Storage | None = Field(

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from gala.report.comparison import tabulate
-from gala.report.experiment import Experiment, RunEntry
+from gala.report.experiment import Experiment, ReportedRun
 from gala.report.facts import get_duration
 from gala.report.page import render_document
 from gala.report.render import markup
@@ -89,7 +89,7 @@ def _render_runs(experiment: Experiment) -> str:
     )
 
 
-def _build_row(entry: RunEntry) -> tuple[str, ...]:
+def _build_row(entry: ReportedRun) -> tuple[str, ...]:
     run = entry.run
     return (
         entry.name,

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from gala import names
 from gala_operator import times
-from gala_operator.actions import RunEvent
+from gala_operator.actions import KubernetesEvent
 from gala_operator.kinds import FIELD_MANAGER
 from gala_operator.kube.client import ApiError, KubeClient
 from gala_operator.observed import RunObject
@@ -45,7 +45,7 @@ class _Posted:
 class _Queued:
     namespace: str
     run: str
-    event: RunEvent
+    event: KubernetesEvent
     first: float
     last: float
     count: int = 1
@@ -74,7 +74,7 @@ class EventRecorder:
         self._has_queued = asyncio.Event()
         self._last = 0
 
-    def post(self, run: RunObject, event: RunEvent) -> None:
+    def post(self, run: RunObject, event: KubernetesEvent) -> None:
         """Queue an Event. The same reason and message for the same run within half an hour only increments a count."""
         now = self._clock()
         message = event.message if len(event.message) <= MAX_MESSAGE else event.message[: MAX_MESSAGE - 3] + "..."

@@ -27,7 +27,7 @@ MAX_CAUSE: Final = 600
 
 
 @dataclass(slots=True)
-class _Reading:
+class _WorkloadReading:
     due: datetime
     workload: Workload | None = None
 
@@ -38,7 +38,7 @@ class Workloads:
     def __init__(self, cluster: KubeClient, interval: timedelta) -> None:
         self._cluster = cluster
         self._interval = interval
-        self._runs: dict[Key, dict[tuple[str, bool], _Reading]] = {}
+        self._runs: dict[Key, dict[tuple[str, bool], _WorkloadReading]] = {}
 
     def add_to(self, key: Key, observed: Observed) -> Observed:
         """Return `observed` with the `workload` of its pods."""
@@ -56,7 +56,7 @@ class Workloads:
         waiting = (pod for pod in pods if pod.queue_group and (pod.is_queued or pod.is_deactivated))
         known = self._runs.pop(key, {})
         wanted = map(_identify, sorted(waiting, key=lambda pod: pod.rank or 0))
-        readings = {each: known.get(each) or _Reading(now + FIRST_DELAY) for each in wanted}
+        readings = {each: known.get(each) or _WorkloadReading(now + FIRST_DELAY) for each in wanted}
         if not readings:
             return None
         self._runs[key] = readings

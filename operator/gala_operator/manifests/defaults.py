@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from gala import names
-from gala.spec.pod.worker import PodTemplate, Worker
+from gala.spec.pod.worker import PodTemplate, WorkerSettings
 from gala.support.safe_json import mapping
 from gala_operator.observed import RunObject
 from gala_operator.settings import OperatorSettings
@@ -35,11 +35,11 @@ def with_metadata(run: RunObject, settings: OperatorSettings) -> RunObject:
     return replace(run, labels=queue, shared_labels=labels, shared_annotations=annotations)
 
 
-def resolve_worker(worker: Worker, owner: RunObject, settings: OperatorSettings) -> Worker:
+def resolve_worker(worker: WorkerSettings, owner: RunObject, settings: OperatorSettings) -> WorkerSettings:
     """Return `spec.worker` with the defaults for the keys that it lacks, and with the run's shared annotations."""
     if not (owner.shared_annotations or settings.run_defaults):
         return worker
-    default, own = settings.run_defaults or Worker(), worker.pod_template or PodTemplate()
+    default, own = settings.run_defaults or WorkerSettings(), worker.pod_template or PodTemplate()
     secrets = (*own.spec.image_pull_secrets, *(default.pod_template or own).spec.image_pull_secrets)
     pod = own.spec.model_copy(update={"image_pull_secrets": tuple(dict.fromkeys(secrets))})
     metadata = own.metadata.model_copy(update={"annotations": {**owner.shared_annotations, **own.metadata.annotations}})

@@ -10,14 +10,14 @@ from typing import Final
 
 from gala.placement import pods
 from gala.plan import RunPlan
-from gala.spec.pod.worker import Worker
+from gala.spec.pod.worker import WorkerSettings
 from gala_operator.manifests import overlay
 
 SAFE_TO_EVICT: Final = "cluster-autoscaler.kubernetes.io/safe-to-evict"
 DO_NOT_EVICT: Final = {SAFE_TO_EVICT: "false", "karpenter.sh/do-not-disrupt": "true"}
 
 
-def build_marks(worker: Worker, *, has_only_copy: bool) -> dict[str, str]:
+def build_marks(worker: WorkerSettings, *, has_only_copy: bool) -> dict[str, str]:
     """Return a pod's marks. The run's own annotations count, unless the pod has the only copy of training or result."""
     if has_only_copy:
         return dict(DO_NOT_EVICT)

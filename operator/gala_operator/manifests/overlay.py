@@ -24,7 +24,7 @@ from gala.spec.pod.worker import (
     PodSecurityContext,
     PodTemplate,
     Resources,
-    Worker,
+    WorkerSettings,
     is_extended_resource,
 )
 from gala_operator.manifests.metadata import build_learner_selector
@@ -60,7 +60,7 @@ MAX_THREADS: Final = 4096
 """More than any node has cores."""
 
 
-def build_scheduling(worker: Worker, owner: RunObject) -> dict[str, Any]:
+def build_scheduling(worker: WorkerSettings, owner: RunObject) -> dict[str, Any]:
     """Return a learner's scheduling fields."""
     pod = _template(worker).spec
     spread = [
@@ -73,7 +73,7 @@ def build_scheduling(worker: Worker, owner: RunObject) -> dict[str, Any]:
     )
 
 
-def build_results_scheduling(worker: Worker) -> dict[str, Any]:
+def build_results_scheduling(worker: WorkerSettings) -> dict[str, Any]:
     """Return the results pod's scheduling fields: the learners' node rules, without pod affinity and spread."""
     pod = _template(worker).spec
     to_nodes = worker.affinity.node_affinity if worker.affinity is not None else None
@@ -93,7 +93,7 @@ def build_results_scheduling(worker: Worker) -> dict[str, Any]:
     )
 
 
-def build_resources(worker: Worker, *, with_gpus: bool = True) -> dict[str, Any]:
+def build_resources(worker: WorkerSettings, *, with_gpus: bool = True) -> dict[str, Any]:
     """Return the resources of a pod of learners."""
     claims = [{"name": claim.name} for claim in worker.resource_claims or () if with_gpus]
     gpus = {worker.gpu_resource: str(worker.gpus)} if worker.gpus and with_gpus and not claims else {}
@@ -106,7 +106,7 @@ def build_resources(worker: Worker, *, with_gpus: bool = True) -> dict[str, Any]
     )
 
 
-def build_results_resources(worker: Worker, *, small_requests: bool, reduced_limits: bool) -> dict[str, Any]:
+def build_results_resources(worker: WorkerSettings, *, small_requests: bool, reduced_limits: bool) -> dict[str, Any]:
     """Return the results pod's resources, without GPUs or other devices.
 
     They are a learner's, capped by `RESULTS_REQUESTS` if `small_requests` and by `RESULTS_LIMITS` if `reduced_limits`.
@@ -125,7 +125,7 @@ def _cap(most: Mapping[str, str], amounts: Mapping[str, str]) -> dict[str, str]:
 
 
 def build_environment(
-    worker: Worker, own: dict[str, str], *, gpus: int, is_shared: bool = False
+    worker: WorkerSettings, own: dict[str, str], *, gpus: int, is_shared: bool = False
 ) -> list[dict[str, Any]]:
     """Return a container's variables: defaults, then the user's, which override them, then the operator's (`own`).
 
@@ -159,13 +159,13 @@ def build_environment(
     ]
 
 
-def build_environment_sources(worker: Worker, secrets: Iterable[str] = ()) -> dict[str, Any]:
+def build_environment_sources(worker: WorkerSettings, secrets: Iterable[str] = ()) -> dict[str, Any]:
     """Return a container's field `envFrom`, if it has any source: the user's, then the `secrets`, which override."""
     users = [_dump(source) for source in worker.env_from or ()]
     return _without_empty({"envFrom": [*users, *({"secretRef": {"name": secret}} for secret in secrets)]})
 
 
-def build_init_containers(worker: Worker, main: Mapping[str, Any]) -> dict[str, Any]:
+def build_init_containers(worker: WorkerSettings, main: Mapping[str, Any]) -> dict[str, Any]:
     """Return a pod's field `initContainers`, if it has any. `main` is the worker's container.
 
     They get its confinement. Those that end get its CPU and memory, so that they add nothing to the pod's requests. Of
@@ -207,7 +207,7 @@ def build_init_containers(worker: Worker, main: Mapping[str, Any]) -> dict[str, 
 
 
 def build_volumes(
-    worker: Worker,
+    worker: WorkerSettings,
     owner: RunObject,
     checkpoint: CheckpointVolume | None,
     claim: str,
@@ -267,7 +267,7 @@ def build_volumes(
 
 
 def build_security_context(
-    worker: Worker, checkpoint: CheckpointVolume | None, *, stores_on_claim: bool = False
+    worker: WorkerSettings, checkpoint: CheckpointVolume | None, *, stores_on_claim: bool = False
 ) -> dict[str, Any]:
     """Return the pod's securityContext: the restricted standard, with the user and groups that the run sets.
 
@@ -280,13 +280,13 @@ def build_security_context(
     return {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}, **groups, **chosen}
 
 
-def get_pod_metadata(worker: Worker) -> tuple[dict[str, str], dict[str, str]]:
+def get_pod_metadata(worker: WorkerSettings) -> tuple[dict[str, str], dict[str, str]]:
     """Return the labels and annotations of the user's pod template."""
     metadata = _template(worker).metadata
     return dict(metadata.labels), dict(metadata.annotations)
 
 
-def build_pod_fields(worker: Worker, *, gpus: int) -> dict[str, Any]:
+def build_pod_fields(worker: WorkerSettings, *, gpus: int) -> dict[str, Any]:
     """Return the remaining fields of a pod's spec. `gpus` is the number of GPUs that this pod requests.
 
     In a GPU run, a pod without a GPU gets no RuntimeClass, since it may run on a node without that runtime.
@@ -312,7 +312,7 @@ def build_pod_fields(worker: Worker, *, gpus: int) -> dict[str, Any]:
     }
 
 
-def _template(worker: Worker) -> PodTemplate:
+def _template(worker: WorkerSettings) -> PodTemplate:
     return worker.pod_template or PodTemplate()
 
 
@@ -321,7 +321,7 @@ def _dump(section: Section) -> dict[str, Any]:
     return section.model_dump(mode="json", by_alias=True)
 
 
-def _count_threads(worker: Worker) -> str | None:
+def _count_threads(worker: WorkerSettings) -> str | None:
     """Return the number of compute threads: the CPU limit, or else the CPU request, rounded up.
 
     Without a limit a worker sees all cores of the node, and learners that each start a thread per core are many times

@@ -18,7 +18,7 @@ from gala.formats import model_card, pod_status
 from gala.placement import pods, resources
 from gala.plan import RunPlan
 from gala.spec import GalaRun, RunSpec, code
-from gala.spec.pod.worker import CheckpointVolume, Worker
+from gala.spec.pod.worker import CheckpointVolume, WorkerSettings
 from gala.support.installation import installed_version
 from gala_operator.actions import Manifest
 from gala_operator.manifests import defaults, eviction, overlay, protection
@@ -172,14 +172,14 @@ def files_pod_name(run_name: str, rank: int) -> str:
     return f"{names.learner_name(run_name, rank)}-files"
 
 
-def _resolve_worker(spec: RunSpec, owner: RunObject, rank: int, settings: OperatorSettings) -> Worker:
+def _resolve_worker(spec: RunSpec, owner: RunObject, rank: int, settings: OperatorSettings) -> WorkerSettings:
     """Return `spec.worker` with the defaults, and the resources of the pod that holds `rank`."""
     sized = resources.resolve_resources(spec, rank, settings.resource_defaults)
     worker = defaults.resolve_worker(spec.worker, owner, settings)
     return resources.resolve_sidecars(worker, settings.resource_defaults).model_copy(update={"resources": sized})
 
 
-def _without_sidecars(worker: Worker) -> Worker:
+def _without_sidecars(worker: WorkerSettings) -> WorkerSettings:
     """Return `worker` without its sidecars. The other init containers then go too, since they may wait for those."""
     if (template := worker.pod_template) is None or not worker.sidecars:
         return worker
@@ -198,7 +198,7 @@ class _PodVariant:
     """The container's name."""
     module: str
     """The Python module that it runs."""
-    worker: Worker
+    worker: WorkerSettings
     """`spec.worker`, with the default resources if they apply."""
     environment: Mapping[str, str]
     gpus: int

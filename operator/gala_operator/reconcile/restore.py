@@ -22,7 +22,7 @@ from gala.crd.status_schema import FinalModel, PinnedStorage, RunStatus
 from gala.errors import Problem, SpecError
 from gala.support.safe_json import items, json_object
 from gala_operator import manifests
-from gala_operator.actions import Actions, RunEvent
+from gala_operator.actions import Actions, KubernetesEvent
 from gala_operator.kinds import CLAIM, POD
 from gala_operator.manifests.children import hash_for_claims
 from gala_operator.observed import ANNOTATION_RELEASED, Observed, ObservedChild, RunObject
@@ -78,7 +78,7 @@ def decide_adoption(run: RunObject, observed: Observed, now: datetime) -> Action
         table = Conditions(after, generation=run.generation, now=now)
         table.set("PodsReady", False, "Waiting", message)  # without it, kstatus would take the run for ready
         after |= status.restate(run, "Pending", message) | RunStatus(conditions=table.to_list())
-    event = RunEvent(type="Warning" if after.state == "Failed" else "Normal", reason="Restored", message=message)
+    event = KubernetesEvent(type="Warning" if after.state == "Failed" else "Normal", reason="Restored", message=message)
     return Actions(status=after.to_json(), events=(event,), requeue_at=now)
 
 

@@ -152,7 +152,7 @@ def test_an_outage_is_recognised_while_build_requirements_are_installed(project)
 
 
 def select_bundle(run_dir, files, **code):
-    packed = bundle.Bundle(data=bundle.pack(files))
+    packed = bundle.PackedBundle(data=bundle.pack(files))
     write_files(run_dir, {bundle.locate(packed.sha256): packed.data})
     return select(run_dir, spec.parse(build_document(code={"bundle": {"sha256": packed.sha256}, **code})).spec)
 

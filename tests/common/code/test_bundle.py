@@ -88,6 +88,6 @@ def test_too_large_files_are_named_without_being_read(project):
 
 def test_a_long_list_of_files_is_summarised_by_folder():
     files = ("a\x1b.py", *(f"data/{index}" for index in range(1200)), "lib/b.py")
-    [line] = bundle.Bundle(data=b"", files=files).describe()
+    [line] = bundle.PackedBundle(data=b"", files=files).describe()
     assert line.startswith("code: 1,202 files")
     assert line.endswith(": 'a\\x1b.py', data/ (1,200), lib/b.py")

@@ -11,7 +11,7 @@ from matplotlib.figure import Figure
 
 from gala.dashboard import history
 from gala.dashboard.folders import FolderSource
-from gala.dashboard.model import History
+from gala.dashboard.model import RunHistory
 from gala.report import facts
 from gala.report.clock import load_run
 from gala.report.metrics import RETURN, SECONDS, STEPS
@@ -22,7 +22,7 @@ from metric_records import event, train, write_learners
 from synthetic_run import SyntheticRun
 
 
-def build(folder: Path, *learners: list[dict[str, Any]], metric: str = RETURN, x: str = SECONDS) -> History:
+def build(folder: Path, *learners: list[dict[str, Any]], metric: str = RETURN, x: str = SECONDS) -> RunHistory:
     return history.build_history(load_run(write_learners(folder, *learners)), [], metric, x)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from gala.dashboard.model import Ring
+from gala.dashboard.model import RingPicture
 from gala.dashboard.ring import MAX_EDGES, build_ring
 from gala.display.table import LearnerRow, RunSnapshot
 from gala.formats.worker_status import WorkerStatus
@@ -21,13 +21,13 @@ def sending(*peers: Any, speed: float = 100.0, **status: Any) -> LearnerRow:
     return LearnerRow.from_status(WorkerStatus.read({"outPeers": list(peers), "stepsPerSecond": speed, **status}))
 
 
-def build(*rows: LearnerRow, **spec: Any) -> Ring:
+def build(*rows: LearnerRow, **spec: Any) -> RingPicture:
     run, learners = a_run(learners=len(rows), **spec), [replace(each, rank=rank) for rank, each in enumerate(rows)]
     figures = {"global_steps": 0, "total_steps": 1, "wall_seconds": 0, "algorithm": run.spec.algorithm}
     return build_ring(plan(run), RunSnapshot(name="", environment="", topology="", learners=learners, **figures))
 
 
-def conditions(ring: Ring) -> list[str]:
+def conditions(ring: RingPicture) -> list[str]:
     return [learner.condition + ", bypassed" * learner.is_bypassed for learner in ring.learners]
 
 

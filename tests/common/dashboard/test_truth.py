@@ -19,7 +19,7 @@ import yaml
 
 from gala import TrainingRun
 from gala.dashboard.folders import FolderSource
-from gala.dashboard.model import History, RunDetail
+from gala.dashboard.model import RunDetail, RunHistory
 from gala.errors import NotFoundError
 from gala.report.clock import load_run
 from gala.report.run_figures.timeline import plot_timeline
@@ -71,7 +71,7 @@ class WatchedRun:
             os.kill(pid, signal.SIGCONT)
 
     @property
-    def history(self) -> History:
+    def history(self) -> RunHistory:
         return self._source.read_history(str(self.path))
 
     @property

@@ -2,15 +2,15 @@
 
 from types import SimpleNamespace
 
-from gala.experiment.backend import RunStatus
+from gala.experiment.backend import RunProgress
 from gala.experiment.machine import LocalBackend
 
 
 def test_a_run_that_finishes_while_it_is_polled_has_not_failed():
-    on_disk = [RunStatus(state="interrupted")]
+    on_disk = [RunProgress(state="interrupted")]
 
     def finish():
-        on_disk[0] = RunStatus(state="finished")
+        on_disk[0] = RunProgress(state="finished")
         return 0
 
     backend = LocalBackend(SimpleNamespace(read_status=lambda run: on_disk[0]))

@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:unclosed:Reso
 @pytest.fixture
 def leader(tmp_path):
     token, listener = credentials.provide(tmp_path / ".hosts"), socket.create_server(("127.0.0.1", 0))
-    setup = protocol.Setup(session="s", capacity=1, files={"code": b"\xffprivate"}, code=None, code_folder=None)
+    setup = protocol.HostSetup(session="s", capacity=1, files={"code": b"\xffprivate"}, code=None, code_folder=None)
     table = HostTable(Blocks(1), lambda line: None, int)
     server = LeaderServer(listener, RunDirectory(tmp_path), table, setup, token)
     yield SimpleNamespace(address=f"127.0.0.1:{listener.getsockname()[1]}", token=token, table=table)
@@ -41,7 +41,7 @@ def fetch_setup(token, *addresses):
         async with client.LeaderClient(list(addresses), token, 60) as connection:
             while (answer := await connection.ask("GET", "/setup")) is None:
                 pass
-            return protocol.Setup.model_validate_json(answer)
+            return protocol.HostSetup.model_validate_json(answer)
 
     return asyncio.run(fetch())
 

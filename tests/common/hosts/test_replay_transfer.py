@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:unclosed:Reso
 def connect(tmp_path, monkeypatch):
     """A function that gives a host the plan, and returns its client of the leader."""
     token, listener = credentials.provide(tmp_path / ".hosts"), socket.create_server(("127.0.0.1", 0))
-    setup = protocol.Setup(session="s", capacity=1, files={}, code=None, code_folder=None)
+    setup = protocol.HostSetup(session="s", capacity=1, files={}, code=None, code_folder=None)
     table = HostTable(Blocks(1), lambda line: None, int)
     monkeypatch.setattr(table, "is_ordered", lambda rank, incarnation: incarnation == 1)
     server = LeaderServer(listener, RunDirectory(tmp_path), table, setup, token)

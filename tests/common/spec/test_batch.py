@@ -11,7 +11,7 @@ from gala.plan import BASE_FEATURE, RunPlan, plan
 from gala.spec.batch import Seen
 from gala.spec.checks.changes import changed_common_fields
 from gala.spec.checks.former_defaults import keep_former_defaults
-from gala.spec.mode import Marks, Traits, choose_mode
+from gala.spec.mode import Marks, ModeFacts, choose_mode
 
 FIELD = "spec.hyperparameters.stepsPerUpdate"
 UNSET = {"simulators": None, "stepsPerUpdate": None}
@@ -25,7 +25,7 @@ def parse(learners=4, algorithm="GALA-PPO", simulators=16, total=10**7, environm
 
 
 def find_mode(run, began=None, **traits):
-    return choose_mode(run.spec, Traits(**{"seen": Seen(has_dense_rewards=True)} | traits), began).mode
+    return choose_mode(run.spec, ModeFacts(**{"seen": Seen(has_dense_rewards=True)} | traits), began).mode
 
 
 @pytest.mark.parametrize(

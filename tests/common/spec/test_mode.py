@@ -3,7 +3,7 @@
 import pytest
 
 from gala.spec import list_warnings, parse
-from gala.spec.mode import Marks, Traits, choose_mode
+from gala.spec.mode import Marks, ModeFacts, choose_mode
 
 ASYNC = {"id": "CartPole-v1", "kwargs": {"vectorization_mode": "async"}}
 ALONE = {"id": "CartPole-v1", "independent": True}
@@ -78,7 +78,9 @@ TABLE = [
 @pytest.mark.parametrize(("fields", "traits", "began", "expected", "reason", "warned"), TABLE)
 def test_the_mode(fields, traits, began, expected, reason, warned):
     run = make_run(fields)
-    mode, _, warnings = choose_mode(run.spec, Traits.guess(run.spec) if traits is None else Traits(**traits), began)
+    mode, _, warnings = choose_mode(
+        run.spec, ModeFacts.guess(run.spec) if traits is None else ModeFacts(**traits), began
+    )
     shown = mode.to_json()
     assert (
         " ".join(filter(None, [shown["update"], shown["stepping"], shown["mixing"], "relay" * shown["relay"]]))
@@ -92,11 +94,11 @@ def test_the_mode(fields, traits, began, expected, reason, warned):
 def test_learners_with_memory_that_share_a_batch_keep_the_gain_of_outer_momentum():
     fields = {"learners": 4, **hyper(stepsPerUpdate=2048, minibatches=4, learningRate=1e-3)}
     plain, remembers = (make_run(fields | {"policy": {"recurrent": each}}).spec for each in (False, True))
-    assert [choose_mode(each, Traits()).mode.batch.rate_weight for each in (plain, remembers)] == [1, 2]
-    assert choose_mode(remembers, Traits(), OLD).mode.batch.rate_weight == 1
+    assert [choose_mode(each, ModeFacts()).mode.batch.rate_weight for each in (plain, remembers)] == [1, 2]
+    assert choose_mode(remembers, ModeFacts(), OLD).mode.batch.rate_weight == 1
 
 
 def test_one_learner_marks_the_mode_that_it_takes_when_the_run_grows():
     alone, grown = (make_run({"environment": ASYNC, "learners": learners}).spec for learners in (1, 4))
-    marks = choose_mode(alone, Traits()).marks
-    assert choose_mode(grown, Traits(), marks).mode.stepping == "independent"
+    marks = choose_mode(alone, ModeFacts()).marks
+    assert choose_mode(grown, ModeFacts(), marks).mode.stepping == "independent"

@@ -6,13 +6,13 @@ from typing import Any
 import pytest
 
 from api_objects import FakeCluster, run_raw
-from gala_operator.actions import RunEvent
+from gala_operator.actions import KubernetesEvent
 from gala_operator.kube import parse
 from gala_operator.kube.client import ApiError
 from gala_operator.kube.event_recorder import MAX_WAITING, REPEAT_SECONDS, EventRecorder
 from gala_operator.observed import RunObject
 
-FORMED = RunEvent(type="Normal", reason="RingFormed", message="2 learners")
+FORMED = KubernetesEvent(type="Normal", reason="RingFormed", message="2 learners")
 
 
 def run_named(name: str = "pong") -> RunObject:
@@ -85,7 +85,7 @@ def test_a_repetition_of_what_was_posted_raises_its_count() -> None:
 def test_different_events_of_the_same_moment_have_different_names() -> None:
     world = ControllerHarness()
     for reason in ("RingFormed", "Scaled", "Resumed"):
-        world.poster.post(run_named(), RunEvent(type="Normal", reason=reason, message="x"))
+        world.poster.post(run_named(), KubernetesEvent(type="Normal", reason=reason, message="x"))
     world.flush()
     assert [event["reason"] for event in world.events] == ["RingFormed", "Scaled", "Resumed"]
 

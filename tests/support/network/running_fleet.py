@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from doubles.fleet import Fleet, small_plan
-from gala.spec.mode import Traits, choose_mode
+from gala.spec.mode import ModeFacts, choose_mode
 
 GOSSIP = {"peerTimeoutSeconds": 2}
 
@@ -21,4 +21,4 @@ def use_window(fleet):
     """Give the learners the mode that GALA-PPO's rolling window has with the fleet's gossip settings."""
     spec = fleet.plan.spec.model_copy(update={"algorithm": "GALA-PPO"})
     for learner in fleet.learners.values():
-        learner.peer.mode = choose_mode(spec, Traits()).mode
+        learner.peer.mode = choose_mode(spec, ModeFacts()).mode

@@ -7,7 +7,7 @@ from typing import Any
 
 from api_objects import FakeCluster
 from gala_operator.actions import Actions, WorkerRequest
-from gala_operator.controller import Controller
+from gala_operator.controller import RunController
 from gala_operator.kube.cache import Cache
 from gala_operator.kube.event_recorder import EventRecorder
 from gala_operator.kube.parse import Key
@@ -47,7 +47,7 @@ class ControllerHarness:
         self.workers = FakeWorkers()
         self.metrics = Metrics()
         self.events = EventRecorder(self.cluster, identity="replica-0")
-        self.controller = Controller(
+        self.controller = RunController(
             cache=self.cache,
             cluster=self.cluster,
             workers=self.workers,

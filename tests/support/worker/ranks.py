@@ -11,7 +11,7 @@ import torch
 
 from collectors import build_collector
 from gala.plan import RunPlan
-from gala.spec.mode import Traits
+from gala.spec.mode import ModeFacts
 from gala_worker.algorithms.base import PolicySetup, Setup
 from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.checkpointing import checkpoint
@@ -86,7 +86,7 @@ class Rank(Agent):
             stopping=stopping,
             make_state=self.state,
             take_state=self.take_state,
-            traits=Traits.guess(run.spec),
+            traits=ModeFacts.guess(run.spec),
         )
         raw = run.spec.hyperparameters.model_copy(update={"reward_clipping": False, "normalize_rewards": False})
         self.acting = PolicySetup(

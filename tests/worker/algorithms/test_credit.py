@@ -13,7 +13,7 @@ from collectors import build_collector
 from gala import names
 from gala.spec import parse
 from gala.spec.batch import LEAST_CREDIT
-from gala.spec.mode import Traits, choose_mode
+from gala.spec.mode import ModeFacts, choose_mode
 from gala_worker.algorithms.gala_ppo import RollingUpdate
 from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.algorithms.updates.window import split_rollout
@@ -56,7 +56,7 @@ def measure(simulators, length, steps, policy=(), **hyperparameters):
     document = {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "run"}}
     spec = parse(document | {"spec": fields | {"hyperparameters": hyperparameters}}).spec
     mode, network = (
-        choose_mode(spec, Traits()).mode,
+        choose_mode(spec, ModeFacts()).mode,
         make_policy(Probes.observation_space, Probes.action_space, spec.policy, seed=1),
     )
     ppo = PPO(network, FlatState(network, network.gossiped_buffers()), spec.hyperparameters, compute_type=torch.float32)

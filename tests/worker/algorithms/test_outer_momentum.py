@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from gala.spec import RunSpec
-from gala_worker.algorithms.optimizers.outer_momentum import OuterMomentum, Rule
+from gala_worker.algorithms.optimizers.outer_momentum import MomentumRule, OuterMomentum
 from gala_worker.checkpointing.checkpoint import OUTER_MOMENTUM, OUTER_RULE
 
 
@@ -25,7 +25,7 @@ def update(momentum, parameters, change):
 
 def test_an_update_follows_the_formula():
     parameters, generator = torch.zeros(5, dtype=torch.float64), torch.Generator().manual_seed(1)
-    momentum, rule, changes = make(parameters, 8), Rule(), []
+    momentum, rule, changes = make(parameters, 8), MomentumRule(), []
     own = math.sqrt(8) ** -rule.damping
     for _ in range(6):
         changes.append(torch.randn(5, generator=generator, dtype=torch.float64))
@@ -43,7 +43,7 @@ def test_a_constant_change_goes_the_square_root_of_the_learners_times_as_far(lea
     assert steps[-1] == pytest.approx(math.sqrt(learners))
 
 
-@pytest.mark.parametrize(("rule", "weight"), [(Rule(), 3), (Rule(decay=0.8, damping=2 / 3), 7)])
+@pytest.mark.parametrize(("rule", "weight"), [(MomentumRule(), 3), (MomentumRule(decay=0.8, damping=2 / 3), 7)])
 def test_the_default_weight_is_bounded_by_the_rule_that_a_run_began_with(rule, weight):
     momentum = make(torch.zeros(1), 100, rule)
     assert momentum.weight == pytest.approx(weight)
@@ -68,5 +68,5 @@ def test_a_directed_ring_converges_where_an_update_removes_any_share_of_the_erro
 def test_a_state_that_does_not_fit_restarts_the_average_with_a_warning(damage, caplog):
     momentum = OuterMomentum(torch.zeros(3))
     assert momentum.resume(momentum.checkpoint_tensors() | {OUTER_MOMENTUM: torch.ones(3)} | damage)
-    assert (momentum.rule, float(momentum.average.sum())) == (Rule(), 0)
+    assert (momentum.rule, float(momentum.average.sum())) == (MomentumRule(), 0)
     assert "does not fit" in caplog.text

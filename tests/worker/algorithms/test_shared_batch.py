@@ -10,7 +10,7 @@ from gala.formats.notices import Kind
 from gala_worker.algorithms.updates.centre import RunningCentre
 from gala_worker.system.notices import Channel
 from gala_worker.training.checks.base import Training
-from gala_worker.training.checks.batch_check import BatchCheck
+from gala_worker.training.checks.batch_check import BatchFillCheck
 
 ROOT = Path(__file__).parents[3]
 SETTINGS = {"stepsPerUpdate": 256, "gaeLambda": 1.0, "learningRate": 1e-3, "epochs": 4}
@@ -41,7 +41,7 @@ def train(monkeypatch):
         with VirtualRun(spec | {"hyperparameters": SETTINGS | dict(hyper)} | changes) as run, Channel() as channel:
             agent, algorithm, counters = run.learners[0]
             training, step = Training(run.plan, counters, algorithm), algorithm.step
-            check = BatchCheck()
+            check = BatchFillCheck()
             algorithm.step = lambda *args, **options: check.on_update(training, step(*args, **options))
             run.train()
             agent.flat.vector.copy_(run.average())

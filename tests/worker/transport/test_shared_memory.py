@@ -18,7 +18,7 @@ from gala_worker.gossip.buffers import Buffers
 from gala_worker.gossip.mailbox import SenderMailbox, open_mailbox
 from gala_worker.transport import shared_memory
 from gala_worker.transport.messages import Hello, Precision, SharedMemory
-from gala_worker.transport.shared_memory import MAX_VIEWS, Segment, SegmentMapper, memory_file
+from gala_worker.transport.shared_memory import MAX_VIEWS, SegmentMapper, SharedSegment, memory_file
 
 HERE = os.getpid()
 
@@ -28,7 +28,7 @@ def mapper():
     return SegmentMapper(HERE)
 
 
-def view(mapper: SegmentMapper, segment: Segment, num_bytes: int = 16) -> torch.Tensor:
+def view(mapper: SegmentMapper, segment: SharedSegment, num_bytes: int = 16) -> torch.Tensor:
     return mapper.view(segment.descriptor, segment.serial, num_bytes, torch.float32)
 
 
@@ -41,7 +41,7 @@ def hello(memory: SharedMemory | None) -> Hello:
 
 @pytest.mark.slow
 def test_what_one_process_writes_another_one_reads_without_a_copy():
-    segment = Segment(16)
+    segment = SharedSegment(16)
     segment.tensor(torch.float32).copy_(torch.tensor([1.0, 2.0, 3.0, 4.0]))
     program = (
         "import sys, torch\n"
@@ -62,7 +62,7 @@ def test_what_one_process_writes_another_one_reads_without_a_copy():
 
 @pytest.mark.slow
 def test_a_mapping_outlives_its_segment(mapper):
-    segment = Segment(16)
+    segment = SharedSegment(16)
     segment.tensor(torch.float32).fill_(7.0)
     seen, descriptor = view(mapper, segment), segment.descriptor
     del segment
@@ -75,14 +75,14 @@ def test_a_mapping_outlives_its_segment(mapper):
 @pytest.mark.slow
 def test_a_descriptor_that_is_used_again_is_not_taken_for_the_memory_before(mapper):
     gc.collect()  # otherwise garbage from earlier tests would free other descriptors below
-    first = Segment(16)
+    first = SharedSegment(16)
     first.tensor(torch.float32).fill_(1.0)
     assert view(mapper, first).tolist() == [1.0] * 4
     assert view(mapper, first) is view(mapper, first)  # mapped once
     descriptor = first.descriptor
     del first
     gc.collect()
-    second = Segment(16)
+    second = SharedSegment(16)
     second.tensor(torch.float32).fill_(2.0)
     assert second.descriptor == descriptor
     assert view(mapper, second).tolist() == [2.0] * 4
@@ -90,7 +90,7 @@ def test_a_descriptor_that_is_used_again_is_not_taken_for_the_memory_before(mapp
 
 def test_the_number_of_cached_mappings_is_bounded(mapper):
     for _ in range(3 * MAX_VIEWS):
-        view(mapper, Segment(16))
+        view(mapper, SharedSegment(16))
     assert len(mapper._views) == MAX_VIEWS
 
 
@@ -141,14 +141,14 @@ def test_nothing_is_mapped_but_the_sealed_memory_of_a_learner(mapper, tmp_path, 
 
 
 def test_memory_of_another_size_is_not_mapped(mapper):
-    segment = Segment(16)
+    segment = SharedSegment(16)
     for num_bytes in (0, 8, 32):
         with pytest.raises(GossipError, match=f"has 16 bytes .* expected {num_bytes} sealed"):
             view(mapper, segment, num_bytes)
 
 
 def test_a_segment_cannot_be_truncated():
-    segment = Segment(16)
+    segment = SharedSegment(16)
     with pytest.raises(PermissionError):
         os.ftruncate(segment.descriptor, 0)
 

@@ -25,7 +25,7 @@ from gala.errors import UsageError
 from gala.formats.mode import Mode
 from gala.plan import LearnerPlan, RunPlan
 from gala.spec import RunSpec
-from gala.spec.mode import Marks, Traits, choose_mode
+from gala.spec.mode import Marks, ModeFacts, choose_mode
 from gala_worker.algorithms.batch_watch import BatchWatch
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode
@@ -59,7 +59,7 @@ class Setup:
     """Returns whether a stop was requested. Every wait polls it."""
     make_state: Callable[[], bytes]
     """Returns this learner's current state, serialised for a joining learner."""
-    traits: Traits = Traits()  # noqa: RUF009 it is frozen
+    traits: ModeFacts = ModeFacts()  # noqa: RUF009 it is frozen
     tls: MutualTls | None = None
     """The TLS credentials for gRPC; None for plaintext."""
     take_state: Callable[[bytes], None] = lambda state: None

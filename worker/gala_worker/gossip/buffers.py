@@ -16,10 +16,10 @@ from torch import Tensor
 
 from gala.errors import GossipError
 from gala_worker.gossip.mailbox import Mailbox, SenderMailbox, open_mailbox
-from gala_worker.gossip.pacing import Pace
+from gala_worker.gossip.pacing import OfferInterval
 from gala_worker.transport import codec
 from gala_worker.transport.messages import Hello, Precision, Progress
-from gala_worker.transport.shared_memory import Segment, SegmentMapper
+from gala_worker.transport.shared_memory import SegmentMapper, SharedSegment
 
 log = logging.getLogger(__name__)
 
@@ -31,7 +31,7 @@ class ParameterSnapshot:
     """A reference-counted copy of the parameters at one version, shared by the out-edges that send it."""
 
     buffer: Tensor
-    segment: Segment | None = None
+    segment: SharedSegment | None = None
     """The shared memory behind `buffer`, if any."""
     version: int = 0
     round: int = 0
@@ -210,7 +210,7 @@ class Inbox:
     """Push-sum: do not acknowledge a replaced message, so that its sender reclaims the weight."""
     allocated: int = 0
     replaced: int = 0
-    pace: Pace = field(default_factory=Pace)
+    pace: OfferInterval = field(default_factory=OfferInterval)
     _free: list[Tensor] = field(default_factory=list)
     _ready: ReceivedMessage | None = None
 

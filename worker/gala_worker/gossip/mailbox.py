@@ -24,7 +24,7 @@ from typing import Final
 from gala.errors import GossipError
 from gala.names import MAX_LEARNERS
 from gala_worker.transport.messages import SharedMemory
-from gala_worker.transport.shared_memory import Segment, map_segment
+from gala_worker.transport.shared_memory import SharedSegment, map_segment
 
 ORDERED_STORES: Final = platform.machine() in ("x86_64", "AMD64")
 """Whether other processes see stores in program order. If not, mailboxes are not used for signalling."""
@@ -112,7 +112,7 @@ class SenderMailbox(Mailbox):
 
     def __init__(self) -> None:
         """Allocate the mailbox. Raises: OSError if shared memory is unavailable."""
-        self._segment = Segment(_BYTES)
+        self._segment = SharedSegment(_BYTES)
         token = secrets.token_bytes(_TOKEN_BYTES)
         self._segment.memory[:_TOKEN_BYTES] = token
         self.address: Final = SharedMemory(os.getpid(), self._segment.descriptor, token)

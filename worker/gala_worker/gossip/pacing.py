@@ -135,7 +135,7 @@ class RingDelay:
         return max(0.0, self._zero_at - now) * DELAY_DECAY
 
 
-class Pace:
+class OfferInterval:
     """The interval between one in-peer's offers, including those that it left out because its last was not taken."""
 
     def __init__(self) -> None:

@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable
 
 from gala.plan import RunPlan
-from gala.spec.mode import Traits, choose_mode
+from gala.spec.mode import ModeFacts, choose_mode
 from gala_worker.gossip.buffers import Buffers
 from gala_worker.gossip.mailbox import ORDERED_STORES
 from gala_worker.gossip.pacing import RingDelay
@@ -48,7 +48,7 @@ class PeerState:
         self.now = now
         self.account = WeightAccount(buffers.pool)
         """The learner's push-sum weight; stays 1.0 with other mixing rules."""
-        self.mode = choose_mode(plan.spec, Traits()).mode
+        self.mode = choose_mode(plan.spec, ModeFacts()).mode
         """The learner's mode, which selects the arithmetic of averaging."""
         self.version = 0
         """The learner's update count at its last offer, or at its start."""

@@ -18,7 +18,7 @@ from typing import BinaryIO, Final
 import aiohttp
 
 from gala import names
-from gala.code import Bundle, activation, bundle
+from gala.code import PackedBundle, activation, bundle
 from gala.formats import notices
 from gala.hosts import protocol
 from gala.hosts.protocol import REPORT_SECONDS, LearnerReport
@@ -124,7 +124,7 @@ class HostRunner:
         """Fetch the files of the leader's session, activate its code and reserve the ports."""
         while self._tasks or (answer := await self._client.ask("GET", "/setup")) is None:
             await asyncio.sleep(REPORT_SECONDS)
-        setup = protocol.Setup.model_validate_json(answer)
+        setup = protocol.HostSetup.model_validate_json(answer)
         self._report.ports = [self._ports.address(it, self._port and self._port + it) for it in range(setup.capacity)]
         for name, content in setup.files.items():
             atomic.make_folder((self._folder / name).parent)
@@ -134,14 +134,16 @@ class HostRunner:
         self._report.session = setup.session
         log.info("joined the run with %d cores; Ctrl-C leaves it", available_cores())
 
-    def _activate_code(self, setup: protocol.Setup) -> dict[str, str]:
+    def _activate_code(self, setup: protocol.HostSetup) -> dict[str, str]:
         if setup.code is None:
             return {}
         packed = None
         if setup.code.bundle is not None:
             data = setup.files[bundle.locate(setup.code.bundle.sha256)]
             folders = filter(None, (self._start_directory, setup.code_folder))
-            packed = Bundle(data=data, folder=next((each for each in folders if bundle.is_copy(data, each)), None))
+            packed = PackedBundle(
+                data=data, folder=next((each for each in folders if bundle.is_copy(data, each)), None)
+            )
         return activation.set_up(setup.code, packed, activation.find_cache(), echo=log.info)
 
     def _apply(self, orders: protocol.Orders) -> None:

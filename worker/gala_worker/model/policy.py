@@ -43,7 +43,7 @@ from gala_worker.model.networks.critics import Critics
 from gala_worker.model.networks.custom import CustomTrunk, convert_inputs
 from gala_worker.model.networks.encoders import Encoders
 from gala_worker.model.networks.inputs import Feed, hide_entries
-from gala_worker.model.networks.memory import CustomMemory, Gru, Lstm, Memory, make_memory
+from gala_worker.model.networks.memory import CustomMemory, Gru, Lstm, MemoryModule, make_memory
 from gala_worker.model.networks.multi_input import MultiInputTrunk, PackedReader
 from gala_worker.model.networks.network import Mlp, Nature32, SmallCnn, init_orthogonal
 from gala_worker.model.networks.trunks import PRIVILEGED, describe_trunks, plan_trunks
@@ -97,7 +97,7 @@ class ActorCritic(nn.Module):
     encoders: Encoders | None
     normalisation: RunningNormalisation | None
     critic_trunk: Trunk | None
-    memory: Memory | None
+    memory: MemoryModule | None
     log_std: nn.Parameter | None
     """[D] for Box actions, or [H, D] with state-dependent exploration."""
     summary: NetworkSummary

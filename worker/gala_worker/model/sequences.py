@@ -11,7 +11,7 @@ from torch import Tensor
 
 from gala_worker.environments.base import Flags
 from gala_worker.environments.spaces.tensors import upload
-from gala_worker.model.networks.memory import CustomMemory, Memory
+from gala_worker.model.networks.memory import CustomMemory, MemoryModule
 
 Indices = npt.NDArray[np.intp]
 
@@ -40,7 +40,9 @@ def cut_at_starts(starts: Flags) -> Sequences:
     return Sequences(firsts, lengths, starts.shape[1])
 
 
-def run_sequences(memory: Memory, features: Tensor, states: Tensor, starts: Tensor, sequences: Sequences) -> Tensor:
+def run_sequences(
+    memory: MemoryModule, features: Tensor, states: Tensor, starts: Tensor, sequences: Sequences
+) -> Tensor:
     """Return the outputs [N, H] for features [N, F], given each sequence's state [K, S] and whether it `starts` [K].
 
     A user's module may count an episode's steps, so no sequence that begins within an episode is padded for it.

@@ -22,7 +22,7 @@ from gala_worker.model.cache.rollout import ActivationCache
 from gala_worker.model.numpy.numpy_mlp import NumpyMlp
 
 
-class Choice(NamedTuple):
+class ActionChoice(NamedTuple):
     """The policy's outputs for K simulators."""
 
     actions: Any
@@ -48,7 +48,7 @@ class Actor(Protocol):
     def read(self, observations: Any, cleared: Flags | None) -> Any:
         """Return observations [K, ...] as a batch, with zeros in the `cleared` rows. It may be a view of them."""
 
-    def act(self, observations: Any, starts: Flags, rows: Rows) -> tuple[Choice, Any]:
+    def act(self, observations: Any, starts: Flags, rows: Rows) -> tuple[ActionChoice, Any]:
         """Sample the actions of some `rows`. The second result has them in the form that the simulators take."""
 
     def compute_values(self, observations: Any, values: Any, last: Tensor, starts: Flags) -> Tensor:
@@ -90,7 +90,7 @@ class NumpyActor:
             batch[cleared] = 0
         return batch
 
-    def act(self, observations: Any, starts: Flags, rows: Rows) -> tuple[Choice, Any]:
+    def act(self, observations: Any, starts: Flags, rows: Rows) -> tuple[ActionChoice, Any]:
         mlp = self._mlp
         mlp.refresh()
         with np.errstate(all="ignore"):  # not around the simulators, whose warnings are the user's
@@ -98,7 +98,7 @@ class NumpyActor:
             actions = mlp.distribution.sample(columns, self._generator)
         if self._inputs is not None:
             self._inputs.append(inputs)
-        return Choice(actions, columns.T, None), mlp.distribution.to_environment(actions)
+        return ActionChoice(actions, columns.T, None), mlp.distribution.to_environment(actions)
 
     @np.errstate(all="ignore")
     def compute_values(self, observations: Any, values: Any, last: Tensor, starts: Flags) -> Tensor:
@@ -148,7 +148,7 @@ class TorchActor:
         return batch.masked_fill(to_device(cleared, self._device).view(-1, *[1] * (batch.ndim - 1)), 0)
 
     @torch.no_grad()
-    def act(self, observations: Any, starts: Flags, rows: Rows) -> tuple[Choice, Any]:
+    def act(self, observations: Any, starts: Flags, rows: Rows) -> tuple[ActionChoice, Any]:
         policy, values, before = self._policy, None, None
         if self._is_fixed:
             parameters, self.state = self._cache.act(observations, self._upload_starts(starts))
@@ -165,7 +165,7 @@ class TorchActor:
                 self.state = self.state.index_copy(0, own, after)
             values = value if is_shared else None
         actions = policy.actions.sample_rows(parameters, self._columns[rows], len(self._columns), self._generator)
-        return Choice(actions, parameters, values, before), self._convert(actions)
+        return ActionChoice(actions, parameters, values, before), self._convert(actions)
 
     @torch.no_grad()
     def compute_values(self, observations: Any, values: Any, last: Tensor, starts: Flags) -> Tensor:

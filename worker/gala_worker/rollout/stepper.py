@@ -29,7 +29,7 @@ from gala_worker.model import ActorCritic
 from gala_worker.model.cache.rollout import ActivationCache
 from gala_worker.model.distributions import StateDependentGaussian
 from gala_worker.model.transitions import Transitions
-from gala_worker.rollout.actors import Actor, Choice, NumpyActor, TorchActor, to_device
+from gala_worker.rollout.actors import ActionChoice, Actor, NumpyActor, TorchActor, to_device
 from gala_worker.rollout.observer import Observer
 from gala_worker.rollout.suspicion import MAX_ENTRIES, Attempts, Suspicion
 from gala_worker.system import time_shares
@@ -153,7 +153,7 @@ class Stepper:
         """Choose the stepping, while no step is under way. Independent simulators must be in worker processes."""
         self._pool = self.simulators if independent else None  # type: ignore[assignment]
 
-    def act(self, observations: Any, starts: Flags, rows: Rows) -> Choice:
+    def act(self, observations: Any, starts: Flags, rows: Rows) -> ActionChoice:
         """Choose the next actions of K rows. Independent ones start at once, and overwrite their last transition."""
         choice, self._next_actions = self.actor.act(observations, starts, rows)
         if self._pool is not None:

@@ -24,7 +24,7 @@ from gala.formats.conventions import UNWRAPPED, widen
 from gala.plan import LearnerPlan, RunPlan, training_index, training_seed
 from gala.spec import RunSpec
 from gala.spec.checks.unused import Findings
-from gala.spec.mode import Traits
+from gala.spec.mode import ModeFacts
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
 from gala_worker.algorithms.replay.goals.checks import suggest_hindsight
 from gala_worker.algorithms.updates import auxiliary
@@ -53,7 +53,7 @@ from gala_worker.system.user_code.seeding import seed_global_rngs
 from gala_worker.system.user_code.source_hashes import SourceHashes
 from gala_worker.training.algorithm_factory import make_algorithm
 from gala_worker.training.checks.base import Check
-from gala_worker.training.checks.batch_check import BatchCheck
+from gala_worker.training.checks.batch_check import BatchFillCheck
 from gala_worker.training.checks.endless_episodes import EndlessEpisodes
 from gala_worker.training.checks.memory_check import MemoryCheck
 from gala_worker.training.policy.fresh_policy import Blueprint, FreshPolicy
@@ -182,7 +182,7 @@ class Agent:
         """Whether messages must be float32. bfloat16 has 8 significant bits, so the mean of observations near 5,000
         with a standard deviation of 1 would be noise."""
         self.sees_images = policy.trunk.sees_images
-        self.traits = Traits(
+        self.traits = ModeFacts(
             sees_images=self.sees_images,
             is_native_atari=is_native_atari(environment),
             is_debugged=debugging.is_active(),
@@ -303,7 +303,7 @@ class Agent:
         """Yield the checks of the network and the simulators. Only the first rank that acts checks the stored model."""
         yield NetworkChecks(self._acting.policy, self.flat, consumer, self._fresh if self._checks_model else None)
         if algorithm.mode.batch is not None:
-            yield BatchCheck()
+            yield BatchFillCheck()
         if self._simulators.max_episode_steps is None:
             yield EndlessEpisodes(self._spec.environment, counters)
 

@@ -8,7 +8,7 @@ from typing import Final
 import torch
 
 from gala.plan import SEEDS_PER_LEARNER, LearnerPlan, RunPlan
-from gala.spec.mode import Traits
+from gala.spec.mode import ModeFacts
 from gala_worker.algorithms.base import Algorithm, Setup
 from gala_worker.algorithms.custom import CustomLearner
 from gala_worker.rollout import Hooks
@@ -22,7 +22,7 @@ class CustomAgent:
     """Wraps a custom trainer in the interface of `Agent`. Used on the learner thread."""
 
     needs_float32: Final = False
-    traits: Final = Traits()
+    traits: Final = ModeFacts()
     precision: Final = None
     """The trainer chooses its precision."""
 

@@ -15,7 +15,7 @@ from torch import Tensor
 
 from gala.errors import MessageError
 from gala_worker.transport.messages import CHUNK_BYTES, BaseChunk, Precision, SharedHandle
-from gala_worker.transport.shared_memory import Segment, SegmentMapper
+from gala_worker.transport.shared_memory import SegmentMapper, SharedSegment
 
 if sys.byteorder != "little":
     raise ImportError("GALA needs a little-endian machine: parameters are sent without byte swapping")
@@ -28,9 +28,9 @@ def new_buffer(num_elements: int, precision: Precision, *, pinned: bool = False)
     return torch.empty(num_elements, dtype=_TYPES[precision], pin_memory=pinned)
 
 
-def new_segment(num_elements: int, precision: Precision) -> tuple[Tensor, Segment]:
+def new_segment(num_elements: int, precision: Precision) -> tuple[Tensor, SharedSegment]:
     """Allocate a vector [N] in shared memory. Raises: OSError if shared memory is unavailable."""
-    segment = Segment(num_elements * precision.itemsize)
+    segment = SharedSegment(num_elements * precision.itemsize)
     return segment.tensor(_TYPES[precision]), segment
 
 

@@ -48,7 +48,7 @@ def memory_file(name: str) -> int:
     return descriptor
 
 
-class Segment:
+class SharedSegment:
     """A sealed block of this process's memory that other processes can map."""
 
     def __init__(self, num_bytes: int) -> None:

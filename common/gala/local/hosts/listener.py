@@ -60,7 +60,7 @@ class Listener:
         atomic.replace(self._directory.leader_file, json.dumps(leader).encode())
         return token
 
-    def build_setup(self, files: Mapping[str, bytes], code_folder: str | None) -> protocol.Setup:
+    def build_setup(self, files: Mapping[str, bytes], code_folder: str | None) -> protocol.HostSetup:
         """Return what hosts get. `files` are those that the launcher has written, with the bundle of `spec.code`."""
         path, code, folder = self._directory.path, self._code, Path(code_folder) if code_folder else None
         own = [names.CONVENTIONS_FILE, *(f"{names.HOSTS_DIRECTORY}/{name}" for name in credentials.TLS_FILES)]
@@ -69,7 +69,9 @@ class Listener:
             files[bundle.locate(modules.sha256)] = modules.data
             code, folder = Code(bundle=Bundle(sha256=modules.sha256)), modules.folder
         capacity = len(self.blocks.first)
-        return protocol.Setup(session=uuid.uuid4().hex, capacity=capacity, files=files, code=code, code_folder=folder)
+        return protocol.HostSetup(
+            session=uuid.uuid4().hex, capacity=capacity, files=files, code=code, code_folder=folder
+        )
 
     def list_addresses(self) -> list[str]:
         """Return the `host:port` at which other hosts may reach this one, the most likely first."""

@@ -35,7 +35,7 @@ class LeaderServer:
     """Serves from its creation until `close`."""
 
     def __init__(
-        self, listener: socket.socket, directory: RunDirectory, table: HostTable, setup: protocol.Setup, token: str
+        self, listener: socket.socket, directory: RunDirectory, table: HostTable, setup: protocol.HostSetup, token: str
     ) -> None:
         """Start serving on a listening socket. Raises: OSError."""
         self.plan: tuple[int, str] = (-1, "")

@@ -26,7 +26,7 @@ _ARROW_HEADS = "".join(
 
 
 @dataclass(slots=True)
-class Edge:
+class ReportedEdge:
     """A directed edge as reported by both ends. Counters are the sender's if available, otherwise the receiver's."""
 
     source: int
@@ -57,19 +57,19 @@ class Edge:
         return "healed" if self.state == "live" and not self.planned else self.state
 
 
-def collect_edges(run: Run) -> list[Edge]:
+def collect_edges(run: Run) -> list[ReportedEdge]:
     """Return the planned edges and the live edges in the learners' last records, sorted by source and target."""
     ended = {
         one.rank for one in run.learners if one.events and text(one.events[-1], "event") in ("finished", "stopped")
     }
-    found: dict[tuple[int, int], Edge] = {}
+    found: dict[tuple[int, int], ReportedEdge] = {}
     for planned in items(run.plan, "learners"):
         source = get_integer(planned, "rank")
         peers = planned.get("outPeers")
         for peer in peers if isinstance(peers, list) else []:
             target = get_integer(peer)
             if source is not None and target is not None:
-                found[source, target] = Edge(source, target, planned=True)
+                found[source, target] = ReportedEdge(source, target, planned=True)
     for learner in run.learners:
         for record in items(learner.last, "gossip", "edges"):
             peer = get_integer(record, "peer")
@@ -77,7 +77,7 @@ def collect_edges(run: Run) -> list[Edge]:
                 continue
             outgoing = text(record, "direction") == "out"
             key = (learner.rank, peer) if outgoing else (peer, learner.rank)
-            edge = found.setdefault(key, Edge(*key))
+            edge = found.setdefault(key, ReportedEdge(*key))
             if outgoing:
                 edge.sender_state, edge.sent = text(record, "state"), get_number(record, "messages")
             else:
@@ -135,7 +135,7 @@ def _place_on_circle(index: int, size: int, radius: float) -> tuple[float, float
     return distance * math.cos(angle), distance * math.sin(angle)
 
 
-def _draw_edge(edge: Edge, place: dict[int, tuple[float, float]], node: float, labelled: bool) -> str:
+def _draw_edge(edge: ReportedEdge, place: dict[int, tuple[float, float]], node: float, labelled: bool) -> str:
     (x1, y1), (x2, y2) = place[edge.source], place[edge.target]
     length = math.hypot(x2 - x1, y2 - y1)
     if length == 0:
@@ -178,7 +178,7 @@ def _move_towards(start: tuple[float, float], goal: tuple[float, float], distanc
     return start[0] + share * (goal[0] - start[0]), start[1] + share * (goal[1] - start[1])
 
 
-def _describe_counters(edge: Edge) -> str:
+def _describe_counters(edge: ReportedEdge) -> str:
     return (
         f"{format_count(edge.sent)} messages sent, {format_count(edge.received)} received, "
         f"{format_size(edge.bytes)}, {format_count(edge.replaced)} replaced, {format_count(edge.refused)} refused"

@@ -30,7 +30,7 @@ from gala.spec.pod.dns import DnsConfig
 from gala.spec.pod.init_containers import InitContainer, SidecarResources
 from gala.spec.pod.quantity import parse_quantity
 from gala.spec.pod.volumes import Volume, VolumeMount
-from gala.spec.pod.worker import PodSpec, Resources, Worker, is_extended_resource
+from gala.spec.pod.worker import PodSpec, Resources, WorkerSettings, is_extended_resource
 from gala.spec.run import GalaRun, RunSpec, parse
 from gala.spec.storage import find_credential_problems
 from gala.support.safe_json import at, text
@@ -237,7 +237,7 @@ def _check_image(path: str, image: str | None) -> Iterator[Problem]:
         yield _problem(path, image, "must be an image reference", remedy)
 
 
-def _check_worker(path: str, worker: Worker) -> Iterator[Problem]:
+def _check_worker(path: str, worker: WorkerSettings) -> Iterator[Problem]:
     yield from _check_image(f"{path}.image", worker.image)
     yield from _check_resources(f"{path}.resources", worker.resources)
     yield from _check_key(f"{path}.gpuResourceName", worker.gpu_resource_name)
@@ -261,7 +261,7 @@ def _check_worker(path: str, worker: Worker) -> Iterator[Problem]:
             yield from _check_container(f"{path}.podTemplate.spec.initContainers[{index}]", container, worker)
 
 
-def _check_claims(path: str, worker: Worker) -> Iterator[Problem]:
+def _check_claims(path: str, worker: WorkerSettings) -> Iterator[Problem]:
     pod = worker.pod_template.spec if worker.pod_template else PodSpec()
     learners, sidecars = ({claim.name for claim in each.resource_claims or ()} for each in (worker, pod))
     used = {name for sidecar in worker.sidecars for name in sidecar.claim_names}
@@ -278,7 +278,7 @@ def _check_claims(path: str, worker: Worker) -> Iterator[Problem]:
         yield _problem(f"{path}.podTemplate.spec.resourceClaims", name, message, remedy)
 
 
-def _check_container(path: str, container: InitContainer, worker: Worker) -> Iterator[Problem]:
+def _check_container(path: str, container: InitContainer, worker: WorkerSettings) -> Iterator[Problem]:
     yield from _check_image(f"{path}.image", container.image)
     yield from _check_mounts(path, container.volume_mounts)
     yield from _check_variables(path, container)
@@ -301,7 +301,7 @@ def _check_container(path: str, container: InitContainer, worker: Worker) -> Ite
             yield _problem(f"{path}.{probe}.successThreshold", threshold, "must be 1", "remove it")
 
 
-def _check_variables(path: str, container: Worker | InitContainer) -> Iterator[Problem]:
+def _check_variables(path: str, container: WorkerSettings | InitContainer) -> Iterator[Problem]:
     for index, each in enumerate(container.env_from or ()):
         for field, whole in (("secretRef", each.secret_ref), ("configMapRef", each.config_map_ref)):
             yield from _check_object_names(f"{path}.envFrom[{index}].{field}", name=whole.name if whole else None)

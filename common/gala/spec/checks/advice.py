@@ -10,7 +10,7 @@ from gala.spec.batch import FIELD, derive_batch
 from gala.spec.checks.unused import describe_unused_fields
 from gala.spec.defaults import MIN_DERIVED_ROLLOUT, choose_defaults
 from gala.spec.learning import DEFAULT_GRADIENT_STEPS, FIRST_STEPS, count_warm_up
-from gala.spec.mode import Traits, choose_mode
+from gala.spec.mode import ModeFacts, choose_mode
 from gala.spec.run import GalaRun, RunSpec
 
 MIN_PPO_UPDATES: Final = 10
@@ -35,7 +35,7 @@ def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
             f"spec.worker.gpus: each pod reserves {worker.gpus} GPUs and uses only {per_pod}, one for each learner;"
             f" set it to {per_pod}, or raise spec.worker.learnersPerPod and spec.learners to use more GPUs"
         )
-    warnings += choose_mode(run.spec, Traits.guess(run.spec)).warnings
+    warnings += choose_mode(run.spec, ModeFacts.guess(run.spec)).warnings
     return warnings + (_storage_warnings(run.spec) if in_cluster else [])
 
 

@@ -204,7 +204,7 @@ class PodTemplate(Section):
     spec: PodSpec = Field(default=PodSpec(), description="Fields of the pods.")
 
 
-class Worker(Section):
+class WorkerSettings(Section):
     """The pods that the learners run in. `gala run` reads only `gpus` and `cpuRoles`."""
 
     image: Image | None = Field(

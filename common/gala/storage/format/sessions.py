@@ -21,7 +21,7 @@ MEMBER_PATTERN: Final = r"[a-z][-a-z0-9]*"
 _NAME: Final = re.compile(rf"(\d+)\.(\d+)\.(\d+)\.({MEMBER_PATTERN})(?:\.end-(\d+))?")
 
 
-class Session(NamedTuple):
+class StorageSession(NamedTuple):
     """One process's turn at a stored run. Of two sessions that write the same file, the greater is the newer."""
 
     generation: int
@@ -42,7 +42,7 @@ class Session(NamedTuple):
         """The path of its heartbeat."""
         return f"{SESSIONS}/{self.member}/{self.name}"
 
-    def supersedes(self, other: Session) -> bool:
+    def supersedes(self, other: StorageSession) -> bool:
         return self.generation > other.generation or (self.member == other.member and self > other)
 
 
@@ -50,16 +50,16 @@ class Session(NamedTuple):
 class Sessions:
     """The sessions of a run at one moment."""
 
-    open: dict[Session, float] = field(default_factory=dict)
+    open: dict[StorageSession, float] = field(default_factory=dict)
     """Those without an end, with the Unix time of their last heartbeat by the storage's clock."""
-    ended: dict[Session, int] = field(default_factory=dict)
+    ended: dict[StorageSession, int] = field(default_factory=dict)
     """The others, with the serial of their last write that counts."""
 
     @property
-    def all(self) -> list[Session]:
+    def all(self) -> list[StorageSession]:
         return [*self.open, *self.ended]
 
-    def counts(self, session: Session, serial: int) -> bool:
+    def counts(self, session: StorageSession, serial: int) -> bool:
         """Return whether a write is part of the run."""
         return session in self.open or serial <= self.ended.get(session, -1)
 
@@ -69,7 +69,7 @@ def list_sessions(store: Store, member: str = "") -> Sessions:
     found = Sessions()
     for path, file in store.list(f"{SESSIONS}/{member}").items():
         if match := _NAME.fullmatch(path.rpartition("/")[2]):
-            session = Session(int(match[1]), int(match[2]), int(match[3]), match[4])
+            session = StorageSession(int(match[1]), int(match[2]), int(match[3]), match[4])
             if match[5] is None:
                 found.open[session] = file.modified
             else:
@@ -78,6 +78,6 @@ def list_sessions(store: Store, member: str = "") -> Sessions:
     return found
 
 
-def record_end(store: Store, session: Session, serial: int) -> None:
+def record_end(store: Store, session: StorageSession, serial: int) -> None:
     """Record that the writes of `session` end with `serial`. Raises: StorageError, StorageRefusedError."""
     store.write(f"{session.heartbeat}.end-{serial}", b"")

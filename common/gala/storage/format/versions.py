@@ -20,10 +20,10 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
 from gala.storage.format import layout
-from gala.storage.format.sessions import MEMBER_PATTERN, Session, Sessions
+from gala.storage.format.sessions import MEMBER_PATTERN, Sessions, StorageSession
 
 VERSIONS: Final = ".gala/files"
-NO_SESSION: Final = Session(0, 0, 0, "")
+NO_SESSION: Final = StorageSession(0, 0, 0, "")
 """Stands for the writer of an object that is at its file's own path."""
 
 Kind = Literal["whole", "at", "merged"]
@@ -36,7 +36,7 @@ _KEY: Final = re.compile(
 class Piece(NamedTuple):
     """The part of a file that one object holds. Pieces sort in the order in which they apply."""
 
-    session: Session
+    session: StorageSession
     serial: int
     key: str
     """The object's path in the store."""
@@ -84,7 +84,7 @@ class RunFile:
         return replaced
 
 
-def make_piece(path: str, session: Session, serial: int, kind: Kind, start: int, size: int) -> Piece:
+def make_piece(path: str, session: StorageSession, serial: int, kind: Kind, start: int, size: int) -> Piece:
     """Name an object for the file `path`. A `whole` one starts at 0."""
     folder, slash, name = path.rpartition("/")
     place = kind if kind == "whole" else f"{kind}-{start}"
@@ -96,7 +96,7 @@ def parse_piece(key: str, size: int) -> tuple[str, Piece]:
     """Return the file that an object belongs to, and the object as its piece."""
     if (match := _KEY.fullmatch(key)) is None:
         return key, Piece(NO_SESSION, 0, key, 0, size, False)
-    session = Session(int(match[2]), int(match[3]), int(match[4]), match[5])
+    session = StorageSession(int(match[2]), int(match[3]), int(match[4]), match[5])
     return (match[1] or "") + match[9], Piece(session, int(match[6]), key, int(match[8] or 0), size, match[7] == "at")
 
 

@@ -32,7 +32,7 @@ from gala.storage.backend.probe import probe
 from gala.storage.backend.store import Store, StoredFile
 from gala.storage.format import layout, versions
 from gala.storage.format.claims import CLAIMS, FORMAT, Claim, check_takeover, claim_path, list_differences, read_claim
-from gala.storage.format.sessions import Session, list_sessions, record_end
+from gala.storage.format.sessions import StorageSession, list_sessions, record_end
 from gala.support import safe_json
 
 log = logging.getLogger(__name__)
@@ -64,7 +64,7 @@ class Lease:
     """
 
     def __init__(
-        self, store: Store, conditional: ConditionalStore, claim: Claim, session: Session, times: LeaseTimes
+        self, store: Store, conditional: ConditionalStore, claim: Claim, session: StorageSession, times: LeaseTimes
     ) -> None:
         self.store = store
         self.claim = claim
@@ -194,7 +194,7 @@ class Lease:
             return False
         raise StorageError(f"{self.store.uri}/{path} exists but cannot be read")
 
-    def _end_predecessors(self, successor: Session) -> None:
+    def _end_predecessors(self, successor: StorageSession) -> None:
         """Record the ends of the open sessions that `successor`, which has been announced, supersedes."""
         serials = {each: 0 for each in list_sessions(self.store).open if successor.supersedes(each)}
         if not serials:
@@ -279,12 +279,12 @@ def acquire(
     return lease
 
 
-def _name_session(store: Store, claim: Claim, member: str, incarnation: int | None) -> Session:
+def _name_session(store: Store, claim: Claim, member: str, incarnation: int | None) -> StorageSession:
     known = [each for each in list_sessions(store, member).all if each.generation == claim.generation]
     if incarnation is None:
         incarnation = max([time.time_ns() // 1_000_000, *(each.incarnation for each in known)])
     attempt = max((each.attempt for each in known if each.incarnation == incarnation), default=0) + 1
-    return Session(claim.generation, incarnation, attempt, member)
+    return StorageSession(claim.generation, incarnation, attempt, member)
 
 
 def _wait_for_expiry(

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from gala.report.experiment import ConvergenceThreshold, Experiment, RunEntry
+from gala.report.experiment import ConvergenceThreshold, Experiment, ReportedRun
 from gala.report.render.canvas import Canvas, get_colour, get_line_style
 from gala.report.render.formats import DASH, THIN, format_threshold
 from gala.report.render.section import FigureSection, Table, slugify
@@ -27,7 +27,7 @@ def draw_sections(experiment: Experiment) -> Iterator[FigureSection]:
             yield from _draw_section(experiment, environment, threshold)
 
 
-def has_converged(entry: RunEntry, threshold: ConvergenceThreshold) -> bool | None:
+def has_converged(entry: ReportedRun, threshold: ConvergenceThreshold) -> bool | None:
     """Return whether a run reached the threshold; None if it has not ended."""
     if not entry.has_ended:
         return None
@@ -35,7 +35,7 @@ def has_converged(entry: RunEntry, threshold: ConvergenceThreshold) -> bool | No
     return entry.state == "finished" and get_final_return(entry, threshold.measure) >= threshold.value
 
 
-def get_final_return(entry: RunEntry, measure: str) -> float:
+def get_final_return(entry: ReportedRun, measure: str) -> float:
     """Return the final model's greedy return or the last training return, by `measure`; NaN if unknown."""
     if entry.run is None:
         return math.nan
@@ -78,7 +78,7 @@ class _ConvergencePoint:
 
 def _count_convergent(line: Line, threshold: ConvergenceThreshold) -> list[_ConvergencePoint]:
     """Return one point per simulator count that has an ended run."""
-    outcomes: defaultdict[int, list[tuple[RunEntry, bool]]] = defaultdict(list)
+    outcomes: defaultdict[int, list[tuple[ReportedRun, bool]]] = defaultdict(list)
     for entry in line.entries:
         reached = has_converged(entry, threshold)
         if reached is not None and entry.total_simulators > 0:
@@ -116,7 +116,9 @@ def _draw_figure(drawn: Sequence[tuple[Line, list[_ConvergencePoint]]], places: 
 
 
 def _build_caption(
-    entries: Sequence[RunEntry], threshold: ConvergenceThreshold, drawn: Sequence[tuple[Line, list[_ConvergencePoint]]]
+    entries: Sequence[ReportedRun],
+    threshold: ConvergenceThreshold,
+    drawn: Sequence[tuple[Line, list[_ConvergencePoint]]],
 ) -> str:
     measured = "final greedy return" if threshold.measure == "greedy" else "return over the last 100 training episodes"
     caption = (

@@ -10,7 +10,7 @@ from typing import Any, Final
 import numpy as np
 
 from gala.report.energy import KILOJOULES, add_energy, describe_sources
-from gala.report.experiment import ConvergenceThreshold, Experiment, RunEntry
+from gala.report.experiment import ConvergenceThreshold, Experiment, ReportedRun
 from gala.report.read import Run, get_number
 from gala.report.render.canvas import DOTTED, Canvas, get_colour, get_line_style
 from gala.report.render.formats import DASH, format_compact, format_interval, format_score, format_threshold
@@ -73,12 +73,12 @@ def draw_sections(experiment: Experiment) -> Iterator[FigureSection]:
                 yield section
 
 
-def build_run_curve(entry: RunEntry, x: str) -> Curve:
+def build_run_curve(entry: ReportedRun, x: str) -> Curve:
     """Return the run's mean return over `x`; empty if the run has not started."""
     return EMPTY if entry.run is None else build_mean_return(entry.run.learners, x)
 
 
-def is_recorded_to_end(entry: RunEntry, x: str) -> bool:
+def is_recorded_to_end(entry: ReportedRun, x: str) -> bool:
     """Return whether `x` is recorded with each learner's last return. An energy counter may fail earlier."""
     learners = entry.run.learners if entry.run is not None else ()
     returns = ([record for record in one.train if not math.isnan(get_recent_return(record))] for one in learners)
@@ -94,9 +94,9 @@ def find_first_crossing(one: Curve, threshold: float) -> float:
 @dataclass(frozen=True, slots=True)
 class _LineCurves:
     line: Line
-    runs: tuple[tuple[RunEntry, dict[str, Curve]], ...]
+    runs: tuple[tuple[ReportedRun, dict[str, Curve]], ...]
 
-    def curves(self, axis: Axis) -> list[tuple[RunEntry, Curve]]:
+    def curves(self, axis: Axis) -> list[tuple[ReportedRun, Curve]]:
         return [(entry, found[axis.name]) for entry, found in self.runs if found[axis.name]]
 
     def line_on(self, axis: Axis) -> Line:
@@ -192,7 +192,7 @@ def _draw_line(figure: Canvas, drawn: _LineCurves, axis: Axis) -> dict[str, Any]
     }
 
 
-def _build_caption(axis: Axis, entries: Sequence[RunEntry], drawn: Sequence[Line], runs: str) -> str:
+def _build_caption(axis: Axis, entries: Sequence[ReportedRun], drawn: Sequence[Line], runs: str) -> str:
     parts = [
         "Training return: interquartile mean over seeds, with a 95 % bootstrap band.",
         describe_frames(*_get_runs(entries)) if axis is STEPS else "",
@@ -208,7 +208,7 @@ def _build_caption(axis: Axis, entries: Sequence[RunEntry], drawn: Sequence[Line
     return " ".join(part for part in parts if part)
 
 
-def _describe_truncated(entries: Sequence[RunEntry], axis: Axis) -> str:
+def _describe_truncated(entries: Sequence[ReportedRun], axis: Axis) -> str:
     """Return a note on the runs whose curves end early because x was not recorded to the end."""
     if not entries:
         return ""
@@ -250,7 +250,7 @@ def _build_table(drawn: Sequence[_LineCurves], threshold: ConvergenceThreshold |
     return Table(tuple(head), tuple(rows), f"{note} {runs}".strip())
 
 
-def _get_runs(entries: Sequence[RunEntry]) -> list[Run]:
+def _get_runs(entries: Sequence[ReportedRun]) -> list[Run]:
     return [entry.run for entry in entries if entry.run is not None]
 
 

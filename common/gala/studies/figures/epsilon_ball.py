@@ -12,7 +12,7 @@ from typing import Any
 
 import numpy as np
 
-from gala.report.experiment import Experiment, RunEntry
+from gala.report.experiment import Experiment, ReportedRun
 from gala.report.render.canvas import BAD, INK, SERIES, Canvas, get_colour
 from gala.report.render.formats import DASH
 from gala.report.render.section import FigureSection, Table, slugify
@@ -30,7 +30,7 @@ class _LineBalls:
     """The epsilon-balls of one line's runs, and the errors of runs that could not be read."""
 
     line: Line
-    balls: tuple[tuple[RunEntry, EpsilonBall], ...]
+    balls: tuple[tuple[ReportedRun, EpsilonBall], ...]
     problems: tuple[str, ...]
 
 
@@ -61,7 +61,7 @@ def _compute_balls(line: Line) -> _LineBalls:
     return _LineBalls(line, tuple(balls), tuple(problems))
 
 
-def _get_other_levels(experiment: Experiment, entry: RunEntry) -> tuple[str, ...]:
+def _get_other_levels(experiment: Experiment, entry: ReportedRun) -> tuple[str, ...]:
     """Return an entry's factor levels, except those of constant factors, the seed and the topology."""
     levels = []
     for factor, level in entry.factors.items():

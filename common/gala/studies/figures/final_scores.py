@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 
-from gala.report.experiment import Experiment, RunEntry
+from gala.report.experiment import Experiment, ReportedRun
 from gala.report.facts import get_final_evaluation
 from gala.report.read import get_integer
 from gala.report.render.canvas import DOTTED, Canvas
@@ -119,7 +119,7 @@ def _build_table(environment: str, scored: Sequence[LineScores], omitted: str) -
     return Table(tuple(head), tuple(rows), note)
 
 
-def _describe_episodes(entries: Sequence[RunEntry]) -> str:
+def _describe_episodes(entries: Sequence[ReportedRun]) -> str:
     counts = {
         count
         for entry in entries

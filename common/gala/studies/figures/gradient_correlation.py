@@ -13,7 +13,7 @@ from matplotlib.axes import Axes
 from matplotlib.patches import Rectangle
 
 from gala.algorithms import ALGORITHMS, UNKNOWN
-from gala.report.experiment import Experiment, RunEntry
+from gala.report.experiment import Experiment, ReportedRun
 from gala.report.render.canvas import BAD, INK, MUTED, SERIES, Canvas
 from gala.report.render.formats import DASH, format_interval
 from gala.report.render.section import FigureSection, Table, slugify
@@ -61,7 +61,7 @@ def draw_sections(experiment: Experiment) -> Iterator[FigureSection]:
         drawn: list[_LineCorrelation] = []
         problems: list[str] = []
         for line in group_lines(experiment, experiment.get_entries(environment)):
-            found: list[tuple[RunEntry, Correlation]] = []
+            found: list[tuple[ReportedRun, Correlation]] = []
             for entry in line.entries:
                 try:
                     one = compute_correlation(entry.run) if entry.run is not None else None

@@ -10,11 +10,11 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from gala.report.experiment import Experiment, RunEntry
+from gala.report.experiment import Experiment, ReportedRun
 from gala.report.render.canvas import get_swatch_class
 from gala.support.plural import format_plural
 
-Attribute = Callable[[RunEntry], Hashable]
+Attribute = Callable[[ReportedRun], Hashable]
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,19 +25,19 @@ class Line:
     algorithm: str
     index: int
     """The index of the colour and line style, which is the same in all figures that group runs in the same way."""
-    entries: tuple[RunEntry, ...]
+    entries: tuple[ReportedRun, ...]
 
     @property
     def seeds(self) -> int:
         """The number of distinct seeds."""
         return len({entry.seed for entry in self.entries})
 
-    def restrict_to(self, entries: Sequence[RunEntry]) -> Line:
+    def restrict_to(self, entries: Sequence[ReportedRun]) -> Line:
         """Return the line restricted to `entries`, so that captions count only the runs that a figure shows."""
         return replace(self, entries=tuple(entries))
 
 
-def group_lines(experiment: Experiment, entries: Sequence[RunEntry], x: Attribute | None = None) -> list[Line]:
+def group_lines(experiment: Experiment, entries: Sequence[ReportedRun], x: Attribute | None = None) -> list[Line]:
     """Group `entries` into lines, in the order of the experiment's runs.
 
     Args:
@@ -50,11 +50,11 @@ def group_lines(experiment: Experiment, entries: Sequence[RunEntry], x: Attribut
     by_algorithm = [factor for factor in factors if _names_algorithms(everything, factor)]
     others = [factor for factor in factors if factor not in by_algorithm]
 
-    def key(entry: RunEntry) -> tuple[str | None, ...]:
+    def key(entry: ReportedRun) -> tuple[str | None, ...]:
         return (entry.algorithm, *(entry.factors.get(factor) for factor in factors))
 
     order = list(dict.fromkeys(key(entry) for entry in everything))
-    groups: defaultdict[tuple[str | None, ...], list[RunEntry]] = defaultdict(list)
+    groups: defaultdict[tuple[str | None, ...], list[ReportedRun]] = defaultdict(list)
     for entry in entries:
         groups[key(entry)].append(entry)
     result = []
@@ -67,7 +67,7 @@ def group_lines(experiment: Experiment, entries: Sequence[RunEntry], x: Attribut
     return result
 
 
-def _find_splitting_factors(entries: Sequence[RunEntry], shown: Sequence[Attribute]) -> list[str]:
+def _find_splitting_factors(entries: Sequence[ReportedRun], shown: Sequence[Attribute]) -> list[str]:
     """Return the factors that split lines: those with several levels that the figure does not show otherwise."""
     factors = list(dict.fromkeys(factor for entry in entries for factor in entry.factors))
     num_levels = {factor: len({entry.factors.get(factor) for entry in entries}) for factor in factors}
@@ -143,7 +143,7 @@ def describe_unfinished(shown: Sequence[Line]) -> str:
     return " ".join(parts)
 
 
-def _count_states(entries: Sequence[RunEntry], otherwise: str = "") -> str:
+def _count_states(entries: Sequence[ReportedRun], otherwise: str = "") -> str:
     """Count the runs by state: "2 failed, 1 has not ended". Finished runs are described by `otherwise`."""
     failed = sum(entry.state == "failed" for entry in entries)
     waiting = sum(not entry.has_ended for entry in entries)
@@ -156,7 +156,7 @@ def _count_states(entries: Sequence[RunEntry], otherwise: str = "") -> str:
     return ", ".join(part for part in parts if part)
 
 
-def describe_shared_machine(entries: Sequence[RunEntry]) -> str:
+def describe_shared_machine(entries: Sequence[ReportedRun]) -> str:
     """Return a warning if runs shared a machine, or may have, which distorts times and energy; otherwise ""."""
     most = max((entry.side_by_side for entry in entries), default=0)
     if most > 1:
@@ -166,11 +166,11 @@ def describe_shared_machine(entries: Sequence[RunEntry]) -> str:
     return ""
 
 
-def _names_algorithms(entries: Sequence[RunEntry], factor: str) -> bool:
+def _names_algorithms(entries: Sequence[ReportedRun], factor: str) -> bool:
     return factor == "algorithm" or is_one_to_one((entry.factors.get(factor), entry.algorithm) for entry in entries)
 
 
-def _determines(entries: Sequence[RunEntry], factor: str, attribute: Attribute, others: Sequence[str]) -> bool:
+def _determines(entries: Sequence[ReportedRun], factor: str, attribute: Attribute, others: Sequence[str]) -> bool:
     """Return whether `factor` and `attribute` determine each other among runs that agree in all `others`.
 
     The runs must also agree in algorithm and environment, because both can change the number of simulators.
@@ -189,9 +189,9 @@ def is_one_to_one(pairs: Iterable[tuple[Hashable, Hashable]]) -> bool:
     return len({a for a, _ in different}) == len(different) == len({b for _, b in different})
 
 
-def _seed(entry: RunEntry) -> Hashable:
+def _seed(entry: ReportedRun) -> Hashable:
     return entry.seed
 
 
-def _environment(entry: RunEntry) -> Hashable:
+def _environment(entry: ReportedRun) -> Hashable:
     return entry.environment

@@ -15,7 +15,7 @@ from typing import Any
 import numpy as np
 
 from gala.formats.worker_status import RECENT_EPISODES
-from gala.report.experiment import Experiment, RunEntry
+from gala.report.experiment import Experiment, ReportedRun
 from gala.report.read import LearnerRecords
 from gala.report.render.canvas import DOTTED, Canvas, get_colour, get_line_style
 from gala.report.render.formats import DASH, format_compact, format_threshold
@@ -67,7 +67,7 @@ def draw_sections(experiment: Experiment) -> Iterator[FigureSection]:
         )
 
 
-def compute_steps_to_threshold(entry: RunEntry, threshold: float) -> float:
+def compute_steps_to_threshold(entry: ReportedRun, threshold: float) -> float:
     """Return the steps per acting learner at which the run's training return first reached `threshold`.
 
     The return is the mean over the learners, interpolated between records. Infinite if it never reached the threshold.
@@ -140,7 +140,7 @@ def _find_reference(drawn: _LinePoints) -> _ScalingPoint | None:
     return next((point for point in drawn[0][1] if not math.isnan(point.median)), None)
 
 
-def _build_caption(entries: Sequence[RunEntry], drawn: _LinePoints) -> str:
+def _build_caption(entries: Sequence[ReportedRun], drawn: _LinePoints) -> str:
     points = [point for _, each in drawn for point in each]
     missed = sum(len(point.steps) - len(point.reached) for point in points)
     waiting = sum(not entry.has_ended for entry in entries)

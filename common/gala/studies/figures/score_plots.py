@@ -11,7 +11,7 @@ import numpy as np
 from matplotlib.axes import Axes
 
 from gala import scores
-from gala.report.experiment import RunEntry
+from gala.report.experiment import ReportedRun
 from gala.report.facts import get_final_evaluation
 from gala.report.read import get_number
 from gala.report.render.canvas import GRID, get_colour
@@ -51,7 +51,7 @@ class LineScores:
 def collect_scores(line: Line) -> LineScores:
     """Collect the final scores of a line's runs. Runs without a final model are dropped from the line."""
     found: dict[tuple[str, str], list[float]] = {}
-    kept: dict[str, RunEntry] = {}
+    kept: dict[str, ReportedRun] = {}
     for entry in line.entries:
         for mode in MODES:
             score = get_final_score(entry, mode)
@@ -61,7 +61,7 @@ def collect_scores(line: Line) -> LineScores:
     return LineScores(line.restrict_to(list(kept.values())), {key: np.array(values) for key, values in found.items()})
 
 
-def get_final_score(entry: RunEntry, mode: str) -> float:
+def get_final_score(entry: ReportedRun, mode: str) -> float:
     """Return the final model's mean raw return; NaN if there is no final model."""
     if entry.run is None:
         return math.nan

@@ -16,7 +16,7 @@ import numpy as np
 from matplotlib.axes import Axes
 
 from gala.algorithms import ALGORITHMS, UNKNOWN
-from gala.report.experiment import Experiment, RunEntry
+from gala.report.experiment import Experiment, ReportedRun
 from gala.report.hardware import HARDWARE_MEASURES, Measure
 from gala.report.read import Run, get_number
 from gala.report.render.canvas import DOTTED, Canvas, get_colour, get_line_style
@@ -110,12 +110,12 @@ class _ThroughputPoint:
 _LinePoints = Sequence[tuple[Line, list[_ThroughputPoint]]]
 
 
-def count_acting_ranks(entry: RunEntry) -> int:
+def count_acting_ranks(entry: ReportedRun) -> int:
     """Return the number of ranks that have simulators."""
     return ALGORITHMS.get(entry.algorithm, UNKNOWN).count_acting_ranks(entry.learners)
 
 
-def _measure_line(line: Line) -> list[tuple[RunEntry, _Measurements]]:
+def _measure_line(line: Line) -> list[tuple[ReportedRun, _Measurements]]:
     """Return the runs that have enough records, with their measurements."""
     each = [(entry, _measure_run(entry.run)) for entry in line.entries if entry.run is not None]
     return [(entry, known) for entry, known in each if RATE.key in known]
@@ -126,7 +126,7 @@ def _measure_run(run: Run) -> _Measurements:
 
 
 def _select_lines(
-    measured: Iterable[tuple[Line, Sequence[tuple[RunEntry, _Measurements]]]], uses: Sequence[Measure]
+    measured: Iterable[tuple[Line, Sequence[tuple[ReportedRun, _Measurements]]]], uses: Sequence[Measure]
 ) -> _LinePoints:
     """Return each line with its points, restricted to runs that have any of `uses`. Empty lines are dropped."""
     drawn = []
@@ -136,7 +136,7 @@ def _select_lines(
     return drawn
 
 
-def _group_by_learners(runs: Sequence[tuple[RunEntry, _Measurements]]) -> list[_ThroughputPoint]:
+def _group_by_learners(runs: Sequence[tuple[ReportedRun, _Measurements]]) -> list[_ThroughputPoint]:
     by_learners: defaultdict[int, list[_Measurements]] = defaultdict(list)
     for entry, known in runs:
         by_learners[count_acting_ranks(entry)].append(known)

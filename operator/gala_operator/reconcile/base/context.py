@@ -18,7 +18,7 @@ from gala.spec import GalaRun, RunSpec
 from gala_operator.observed import Observed, ObservedPod, RunObject, SupervisorReport
 from gala_operator.reconcile.base import conditions, failure_policy
 from gala_operator.reconcile.base.failure_policy import FailureHistory
-from gala_operator.reconcile.base.lost_nodes import Losses
+from gala_operator.reconcile.base.lost_nodes import NodeLosses
 from gala_operator.settings import OperatorSettings
 
 ADMISSION_DELAY: Final = timedelta(seconds=10)
@@ -42,7 +42,7 @@ class ReconcileContext:
     """`status.learnerStatuses` by rank."""
     has_trained: bool = False
     """Whether a learner has made steps, which shows that the run's configuration can work."""
-    losses: Losses = field(default_factory=Losses)
+    losses: NodeLosses = field(default_factory=NodeLosses)
     early_end: EarlyEnd | None = None
     """The cause of `plan.ends_at`."""
     refused_suspension: str = ""

@@ -41,7 +41,7 @@ _SIGNALS: Final = {134: "SIGABRT", 137: "SIGKILL", 139: "SIGSEGV", 143: "SIGTERM
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Failure:
+class PodFailure:
     """A pod's failure or disruption, as recorded in the status."""
 
     pod_uid: str
@@ -53,7 +53,7 @@ class Failure:
     node: str | None = None
 
     @classmethod
-    def from_status(cls, record: Termination | None) -> Failure | None:
+    def from_status(cls, record: Termination | None) -> PodFailure | None:
         """Convert a `lastFailure` or `lastDisruption` of the status; return None if it is absent or has no time."""
         if record is None or record.time is None:
             return None
@@ -81,13 +81,13 @@ class FailureHistory:
     """The failures of one learner, or of the results pod, as recorded in the status."""
 
     failures: int = 0
-    last: Failure | None = None
+    last: PodFailure | None = None
 
     @classmethod
     def from_status(cls, entry: LearnerStatus | ResultsStatus | Mapping[str, Any]) -> FailureHistory:
         """Read `failures` and `lastFailure`. Missing or malformed fields mean no failure."""
         record = entry if isinstance(entry, (LearnerStatus, ResultsStatus)) else ResultsStatus.read(entry)
-        return cls(failures=record.failures, last=Failure.from_status(record.last_failure))
+        return cls(failures=record.failures, last=PodFailure.from_status(record.last_failure))
 
     def to_status(self) -> dict[str, Any]:
         """Serialise for the status."""
@@ -118,7 +118,7 @@ class FailureHistory:
             message=pod.termination_message or "",
         )
         reason = MISCONFIGURED if is_misconfigured else (pod.termination_reason or "Error")[:MAX_REASON]
-        last = Failure(pod_uid=pod.uid, reason=reason, message=message, time=time, node=pod.node)
+        last = PodFailure(pod_uid=pod.uid, reason=reason, message=message, time=time, node=pod.node)
         return FailureHistory(failures=failures, last=last)
 
     def with_report(
@@ -134,7 +134,7 @@ class FailureHistory:
         if not process:
             # The pod inherited a final failure, which the status has forgotten if the rank left the plan for a moment.
             reason = "Error" if failures else MISCONFIGURED
-            last = self.last or Failure(pod_uid="", reason=reason, message="in an earlier pod", time=now)
+            last = self.last or PodFailure(pod_uid="", reason=reason, message="in an earlier pod", time=now)
             return FailureHistory(failures=max(failures, self.failures), last=last)
         if self.last is not None and (self.last.pod_uid, self.last.process) == (pod.uid, process):
             return replace(self, failures=failures)
@@ -142,7 +142,7 @@ class FailureHistory:
         is_refused = is_final and restarts.may_be_misconfigured(report.exit_code, report.message)
         reason = MISCONFIGURED if is_refused else "Error"
         message = _failure_message(report.message, report.exit_code, report.rank)
-        last = Failure(pod_uid=pod.uid, reason=reason, message=message, time=now, process=process, node=pod.node)
+        last = PodFailure(pod_uid=pod.uid, reason=reason, message=message, time=now, process=process, node=pod.node)
         return FailureHistory(failures=failures, last=last)
 
     @property
@@ -223,9 +223,9 @@ def describe_disruption(pod: ObservedPod) -> str:
     return str(record_disruption(pod, pod.created))
 
 
-def record_disruption(pod: ObservedPod, now: datetime) -> Failure:
+def record_disruption(pod: ObservedPod, now: datetime) -> PodFailure:
     """Return the status record of a pod that the cluster has disrupted."""
-    return Failure(
+    return PodFailure(
         pod_uid=pod.uid,
         reason=(pod.termination_reason or "disruption")[:MAX_REASON],
         message=extract_last_line(pod.termination_message).rstrip(". "),

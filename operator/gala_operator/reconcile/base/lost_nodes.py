@@ -32,7 +32,7 @@ INCARNATION_STEP: Final = timedelta(seconds=1)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Losses:
+class NodeLosses:
     """A run's pods and claims on lost nodes, by the pod's name, and the deletions that replace them."""
 
     records: Mapping[str, LostPod] = field(default_factory=dict)
@@ -77,7 +77,7 @@ def assess_losses(
     *,
     holds_only_copy: Callable[[ObservedPod, LostPod], bool] = lambda pod, record: False,
     is_polled: bool = False,
-) -> Losses:
+) -> NodeLosses:
     """Find the run's pods on lost nodes, and decide which to delete by force.
 
     Args:
@@ -125,7 +125,7 @@ def assess_losses(
             delete.append(DeletePod(name=pod.name, uid=pod.uid, force=True))
         else:
             due.append(now + failure_policy.STATUS_WRITE_DELAY)
-    return Losses(records=records, problems=problems, kept=frozenset(kept), delete=tuple(delete), due=tuple(due))
+    return NodeLosses(records=records, problems=problems, kept=frozenset(kept), delete=tuple(delete), due=tuple(due))
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ from gala.errors import SpecError
 from gala.spec import RunPolicy
 from gala.support.safe_json import text
 from gala_operator import times
-from gala_operator.actions import Actions, DeletePod, RunEvent, WorkerRequest, plan_deletions
+from gala_operator.actions import Actions, DeletePod, KubernetesEvent, WorkerRequest, plan_deletions
 from gala_operator.observed import Observed, ObservedPod, RunObject
 from gala_operator.reconcile import storage
 from gala_operator.reconcile.base import conditions, context, lost_nodes
@@ -110,16 +110,22 @@ def _plan_releases(
     return tuple(pod.ip for pod in exiting if pod.ip is not None and pod.name in alone), requests
 
 
-def _expiry_event(run: RunObject, observed: Observed) -> RunEvent:
+def _expiry_event(run: RunObject, observed: Observed) -> KubernetesEvent:
     """Return the Event for a deletion by TTL. It outlives the run, so it is the only record of where the model is."""
     message = "The run was deleted because runPolicy.ttlSecondsAfterFinished expired"
     if folder := storage.locate_run(run):
-        return RunEvent(type="Normal", reason="Expired", message=f"{message}; its files remain in {folder}.")
+        return KubernetesEvent(type="Normal", reason="Expired", message=f"{message}; its files remain in {folder}.")
     if claim := text(run.document, "spec", "checkpoint", "volume", "claimName"):
-        return RunEvent(type="Normal", reason="Expired", message=f"{message}; its files are on the claim {claim}.")
+        return KubernetesEvent(
+            type="Normal", reason="Expired", message=f"{message}; its files are on the claim {claim}."
+        )
     if released := ", ".join(sorted(children.select_released_claims(run, observed))[:8]):
-        return RunEvent(type="Normal", reason="Expired", message=f"{message}; only released claims remain: {released}.")
-    return RunEvent(type="Normal", reason="Expired", message=f"{message}; its model and checkpoints are deleted too.")
+        return KubernetesEvent(
+            type="Normal", reason="Expired", message=f"{message}; only released claims remain: {released}."
+        )
+    return KubernetesEvent(
+        type="Normal", reason="Expired", message=f"{message}; its model and checkpoints are deleted too."
+    )
 
 
 def decide_deleted(run: RunObject, observed: Observed, now: datetime) -> Actions:
@@ -172,22 +178,26 @@ def _read_run_policy(run: RunObject) -> RunPolicy:
         return RunPolicy()
 
 
-def _derive_serving_events(run: RunObject, served: ServingState | None) -> tuple[RunEvent, ...]:
+def _derive_serving_events(run: RunObject, served: ServingState | None) -> tuple[KubernetesEvent, ...]:
     """Return an Event if the result has become unavailable, has moved, or is about to be served again."""
     if served is None:
         return ()
     if served.problem and run.recorded.message != results_serving.compose_message(run, served):
-        return (RunEvent(type="Warning", reason=results_serving.GONE, message=served.problem),)
+        return (KubernetesEvent(type="Warning", reason=results_serving.GONE, message=served.problem),)
     if served.reason == IN_SECRETS != run.recorded.condition("ModelAvailable").reason:
-        return (RunEvent(type="Normal", reason=IN_SECRETS, message=served.detail),)
+        return (KubernetesEvent(type="Normal", reason=IN_SECRETS, message=served.detail),)
     if served.new_model is not None:
         message = (
             f"The final model was made again on the claim {served.claim}; status.finalModel describes the new one."
         )
-        return (RunEvent(type="Warning", reason=remaking.MADE_AGAIN, message=message),)
+        return (KubernetesEvent(type="Warning", reason=remaking.MADE_AGAIN, message=message),)
     if served.create and served.reason != SERVED and served.remake_claim is None:
         message = f"{names.results_name(run.name)} is created to serve the result from its volume."
-        return (RunEvent(type="Normal", reason=results_serving.SERVED_AGAIN, message=message, announces_creation=True),)
+        return (
+            KubernetesEvent(
+                type="Normal", reason=results_serving.SERVED_AGAIN, message=message, announces_creation=True
+            ),
+        )
     return ()
 
 

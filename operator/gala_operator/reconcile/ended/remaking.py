@@ -17,7 +17,7 @@ from gala.placement import pods
 from gala.spec import RunSpec
 from gala_operator.observed import Observed, RunObject
 from gala_operator.reconcile.base import context, lost_nodes
-from gala_operator.reconcile.base.lost_nodes import Losses
+from gala_operator.reconcile.base.lost_nodes import NodeLosses
 from gala_operator.reconcile.learners import lost_claims
 
 MADE_AGAIN: Final = "ResultMadeAgain"
@@ -36,7 +36,7 @@ class Remake:
     """Time at which the next claim is tried, if the results pod is still not scheduled."""
 
 
-def choose_source(run: RunObject, spec: RunSpec, observed: Observed, losses: Losses, now: datetime) -> Remake:
+def choose_source(run: RunObject, spec: RunSpec, observed: Observed, losses: NodeLosses, now: datetime) -> Remake:
     """Try the model's own claim, then each survivor's in turn, and after a long wait start again."""
     model, source = run.recorded.final_model or FinalModel(), run.recorded.results.remake_claim
     own, patience = lost_claims.find_claim(run, observed, model.claim_name), lost_nodes.read_patience(run)

@@ -43,7 +43,7 @@ from gala_operator.actions import CopyResult, DeletePod, Manifest, plan_deletion
 from gala_operator.observed import Observed, ObservedPod, RunObject
 from gala_operator.reconcile.base import conditions, context, failure_policy, pod_diagnosis
 from gala_operator.reconcile.base.failure_policy import FailureHistory
-from gala_operator.reconcile.base.lost_nodes import Losses
+from gala_operator.reconcile.base.lost_nodes import NodeLosses
 from gala_operator.reconcile.children import children, volumes
 from gala_operator.reconcile.ended import quota, remaking
 from gala_operator.reconcile.learners.learners import is_ready
@@ -99,7 +99,7 @@ class ServingState:
 
 
 def assess_serving(
-    run: RunObject, observed: Observed, now: datetime, settings: OperatorSettings, losses: Losses | None = None
+    run: RunObject, observed: Observed, now: datetime, settings: OperatorSettings, losses: NodeLosses | None = None
 ) -> ServingState | None:
     """Decide how the final model is served; return None if there is no model, or the spec is invalid."""
     if (model := run.recorded.final_model) is None:
@@ -115,7 +115,7 @@ def assess_serving(
         document = volumes.resolve_volume(run, run.parse(), observed)
     except SpecError:
         return None
-    server = _ServingAssessor(run, document, observed, now, settings, losses or Losses())
+    server = _ServingAssessor(run, document, observed, now, settings, losses or NodeLosses())
     served = server.assess()
     return replace(served, location=served.location or server.results_name, claim=served.claim or server.claim)
 
@@ -151,7 +151,7 @@ class _ServingAssessor:
         observed: Observed,
         now: datetime,
         settings: OperatorSettings,
-        losses: Losses,
+        losses: NodeLosses,
     ) -> None:
         self._losses = losses
         self._run, self._document, self._observed, self._now, self._settings = run, document, observed, now, settings

@@ -16,7 +16,7 @@ from gala.placement import pods, resources
 from gala_operator.observed import LearnerProgress, ObservedPod
 from gala_operator.reconcile.base import conditions, failure_policy, pod_diagnosis
 from gala_operator.reconcile.base.context import ReconcileContext
-from gala_operator.reconcile.base.failure_policy import Failure, FailureHistory
+from gala_operator.reconcile.base.failure_policy import FailureHistory, PodFailure
 from gala_operator.reconcile.base.pod_diagnosis import PodProblem
 from gala_operator.reconcile.children.children import ChildrenDiff
 
@@ -52,7 +52,7 @@ class LearnerAssessment:
     requeue_at: datetime | None = None
     disrupted: bool = False
     """The cluster has ended, or is ending, its current or last pod, which is to be replaced."""
-    last_disruption: Failure | None = None
+    last_disruption: PodFailure | None = None
     failed_nodes: tuple[str, ...] = ()
     """The nodes that its next pod avoids; see `failed_nodes`."""
     is_process_ready: bool = True
@@ -87,7 +87,7 @@ def assess_learner(ctx: ReconcileContext, rank: int, diff: ChildrenDiff) -> Lear
 def with_disruption(ctx: ReconcileContext, learner: LearnerAssessment) -> LearnerAssessment:
     """Return the assessment with the last disruption of the learner's pod, and the loss of its node or claim."""
     # A rank that joins a shared pod must not take an old disruption for a new one.
-    last = Failure.from_status(ctx.entry(pods.first_rank(ctx.spec, learner.rank)).last_disruption)
+    last = PodFailure.from_status(ctx.entry(pods.first_rank(ctx.spec, learner.rank)).last_disruption)
     pod, name = learner.pod, ctx.pod_name(learner.rank)
     found = _find_disruption(ctx, name, pod)
     is_new = found is not None and (last is None or last.pod_uid != found.pod_uid)
@@ -103,7 +103,7 @@ def with_disruption(ctx: ReconcileContext, learner: LearnerAssessment) -> Learne
     return replace(learner, state=LOST if is_there else learner.state, problem=problem, command=None)
 
 
-def _find_disruption(ctx: ReconcileContext, name: str, pod: ObservedPod | None) -> Failure | None:
+def _find_disruption(ctx: ReconcileContext, name: str, pod: ObservedPod | None) -> PodFailure | None:
     """Return the disruption of the pod of that name, or of its predecessor."""
     victim = pod if pod is not None and pod.disrupted else ctx.observed.disrupted_pods.get(name)
     if victim is not None:
@@ -112,7 +112,7 @@ def _find_disruption(ctx: ReconcileContext, name: str, pod: ObservedPod | None) 
     if lost is None or not lost.pod_uid or (pod is not None and pod.uid == lost.pod_uid):
         return None
     message = f"node {lost.node} stopped responding"
-    return Failure(pod_uid=lost.pod_uid, reason=pod_diagnosis.NODE_LOST, message=message, time=lost.time or ctx.now)
+    return PodFailure(pod_uid=lost.pod_uid, reason=pod_diagnosis.NODE_LOST, message=message, time=lost.time or ctx.now)
 
 
 def _assess_pod(ctx: ReconcileContext, rank: int, diff: ChildrenDiff) -> LearnerAssessment:

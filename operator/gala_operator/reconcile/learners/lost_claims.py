@@ -19,7 +19,7 @@ from gala_operator.actions import DeleteClaim, plan_deletions
 from gala_operator.observed import Observed, ObservedChild, ObservedPod, RunObject
 from gala_operator.reconcile.base import lost_nodes
 from gala_operator.reconcile.base.context import ReconcileContext
-from gala_operator.reconcile.base.lost_nodes import Losses
+from gala_operator.reconcile.base.lost_nodes import NodeLosses
 from gala_operator.reconcile.base.pod_diagnosis import FULL_NODES, UNSCHEDULABLE, VOLUME_LOST, PodProblem
 from gala_operator.reconcile.learners import copies
 
@@ -66,7 +66,7 @@ def find_due_time(pod: ObservedPod, claim: ObservedChild, record: LostPod, patie
     return max(since, pod.created) + max(patience, DOUBT_DELAY)
 
 
-def assess_claims(ctx: ReconcileContext, losses: Losses) -> Losses:
+def assess_claims(ctx: ReconcileContext, losses: NodeLosses) -> NodeLosses:
     """Return the losses of an active run with the claims that keep its pods from starting."""
     records, problems = dict(losses.records), dict(losses.problems)
     delete, delete_claims, due = list(losses.delete), list(losses.delete_claims), list(losses.due)

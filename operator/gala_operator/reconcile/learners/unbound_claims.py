@@ -11,12 +11,12 @@ from dataclasses import replace
 from gala_operator.actions import DeleteClaim, plan_deletions
 from gala_operator.manifests.defaults import VOLUME_CHOICES
 from gala_operator.reconcile.base.context import ReconcileContext
-from gala_operator.reconcile.base.lost_nodes import Losses
+from gala_operator.reconcile.base.lost_nodes import NodeLosses
 from gala_operator.reconcile.base.pod_diagnosis import NO_STORAGE_CLASS, PodProblem
 from gala_operator.reconcile.children.children import select_claims
 
 
-def assess_claims(ctx: ReconcileContext, losses: Losses) -> Losses:
+def assess_claims(ctx: ReconcileContext, losses: NodeLosses) -> NodeLosses:
     """Report the claims without a class, and delete with their pods those that the spec no longer asks for."""
     volume, problems = ctx.spec.checkpoint.volume, dict(losses.problems)
     delete, delete_claims = list(losses.delete), list(losses.delete_claims)

@@ -15,7 +15,7 @@ from gala.formats.complaints import CHECKPOINT_FAILED, MAX_COMPLAINTS, SIMULATOR
 from gala.formats.notices import GENERAL, MAX_MESSAGE_LENGTH, Notice
 from gala.processes.restarts import GIL_ADVICE
 from gala.spec.pod.worker import PodTemplate
-from gala_operator.actions import RunEvent
+from gala_operator.actions import KubernetesEvent
 from gala_operator.observed import ObservedPod
 from gala_operator.reconcile.base.conditions import Conditions
 from gala_operator.reconcile.base.context import ReconcileContext
@@ -94,20 +94,20 @@ def with_complaints(ctx: ReconcileContext, status: RunStatus, complaints: list[C
     return status | RunStatus(message=message, complaints=complaints or None, conditions=table.to_list())
 
 
-def derive_complaint_events(before: RunStatus, after: RunStatus) -> Iterator[RunEvent]:
+def derive_complaint_events(before: RunStatus, after: RunStatus) -> Iterator[KubernetesEvent]:
     """Yield an Event for each new kind of complaint, state of a sidecar and notice, and for the end of complaints."""
     known = {each.kind: each.message for each in before.complaints or ()}
     for complaint in after.complaints or ():
         if complaint.kind not in known or (
             complaint.kind == SIDECAR_FAILED and complaint.message != known[SIDECAR_FAILED]
         ):
-            yield RunEvent(type="Warning", reason=complaint.kind, message=complaint.describe())
+            yield KubernetesEvent(type="Warning", reason=complaint.kind, message=complaint.describe())
     if known and not after.complaints:
-        yield RunEvent(type="Normal", reason=RECOVERED, message=after.condition("LearnersHealthy").message)
+        yield KubernetesEvent(type="Normal", reason=RECOVERED, message=after.condition("LearnersHealthy").message)
     shown = _read_notices(before)
     for notice in _read_notices(after):
         if notice not in shown:
-            yield RunEvent(type="Warning", reason=_name_reason(notice), message=notice.message)
+            yield KubernetesEvent(type="Warning", reason=_name_reason(notice), message=notice.message)
 
 
 def _read_notices(status: RunStatus) -> tuple[Notice, ...]:

@@ -11,7 +11,7 @@ from gala.crd.status_schema import RunStatus
 from gala.errors import SpecError
 from gala.spec import GalaRun, cluster_immutable_fields
 from gala_operator import manifests
-from gala_operator.actions import Actions, RunEvent
+from gala_operator.actions import Actions, KubernetesEvent
 from gala_operator.observed import Observed, RunObject
 from gala_operator.reconcile.base import conditions, context
 from gala_operator.reconcile.base.conditions import Conditions
@@ -76,7 +76,7 @@ def _reject(run: RunObject, observed: Observed, now: datetime, reason: str, full
     after |= status.restate(run, state, short) | RunStatus(conditions=table.to_list())
     was = before.condition("Accepted")
     is_changed = not was.is_false or was.message != full[: conditions.MAX_MESSAGE]
-    event = RunEvent(type="Warning", reason=reason, message=full)
+    event = KubernetesEvent(type="Warning", reason=reason, message=full)
     return Actions(status=after.to_json(), events=(event,) if is_changed else (), poll=ready > 0)
 
 

@@ -16,7 +16,7 @@ from gala.crd.status_schema import (
     FinalModel,
     LearnerStatus,
     PinnedStorage,
-    Refusal,
+    RefusedRequest,
     ResultsStatus,
     RunStatus,
     SuspensionLoss,
@@ -325,7 +325,7 @@ def with_problem(
     summary = f"{reason}: {message}"
     if before.condition("ModelAvailable").is_true:  # the refusal is secondary
         summary = f"{before.message[: MAX_MESSAGE // 2]} {summary}"
-    refusal = Refusal(reason=reason, message=message[:MAX_MESSAGE])
+    refusal = RefusedRequest(reason=reason, message=message[:MAX_MESSAGE])
     return (before | RunStatus(message=summary[:MAX_MESSAGE], conditions=table.to_list(), refusal=refusal)).to_json()
 
 

@@ -13,7 +13,7 @@ import pytest
 import torch
 
 from gala_worker.baselines.hub.framing import WIRE
-from gala_worker.baselines.hub.messages import HubChunk, HubHeader, HubHello, HubWelcome, Kind, Taken, Want
+from gala_worker.baselines.hub.messages import ChunkKind, HubChunk, HubHeader, HubHello, HubWelcome, Taken, Want
 from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.transport.codec import split
 from gala_worker.transport.grpc.transport import GrpcTransport
@@ -31,7 +31,7 @@ def hello(made: HubGroup, **changes) -> bytes:
 
 def contribution(made: HubGroup, serial: int = 1, payload: bytes | None = None) -> list[bytes]:
     content = made.payload(serial) if payload is None else payload
-    chunk = partial(HubChunk, serial, kind=Kind.CONTRIBUTION)
+    chunk = partial(HubChunk, serial, kind=ChunkKind.CONTRIBUTION)
     return [WIRE.encode(each) for each in split(memoryview(content), HubHeader(len(content), 1, 1), chunk)]
 
 
@@ -137,7 +137,7 @@ def test_a_protocol_violation_ends_only_its_stream(hub_group):
         [hello(made), *contribution(made, payload=b"x" * CHUNK_BYTES)],
         [hello(made), *contribution(made, 1), *contribution(made, 2), *contribution(made, 3)],
         [hello(made), *contribution(made, 2), *contribution(made, 1)],
-        [hello(made), WIRE.encode(HubChunk(1, 0, 1, b"", HubHeader(0, 1), kind=Kind.PARAMETERS))],
+        [hello(made), WIRE.encode(HubChunk(1, 0, 1, b"", HubHeader(0, 1), kind=ChunkKind.PARAMETERS))],
         [hello(made), WIRE.encode(Want(77))],
         [hello(made), WIRE.encode(Taken(1))],
         [hello(made), WIRE.encode(HubWelcome("a run", 1, 1))],
@@ -158,7 +158,9 @@ def test_a_protocol_violation_ends_only_its_stream(hub_group):
 def test_an_oversized_frame_is_not_read(hub_group):
     made = hub_group(size=CHUNK_BYTES)
     server = made.hub()
-    huge = WIRE.encode(HubChunk(1, 0, 1, bytes(2 * CHUNK_BYTES), HubHeader(CHUNK_BYTES, 1), kind=Kind.CONTRIBUTION))
+    huge = WIRE.encode(
+        HubChunk(1, 0, 1, bytes(2 * CHUNK_BYTES), HubHeader(CHUNK_BYTES, 1), kind=ChunkKind.CONTRIBUTION)
+    )
     assert grpc.StatusCode.RESOURCE_EXHAUSTED in send(made, hello(made), huge)
     assert server.take(0.0) is None
 

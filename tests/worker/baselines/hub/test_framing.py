@@ -15,12 +15,12 @@ from gala.wire import hub_pb2
 from gala_worker.baselines.hub import framing
 from gala_worker.baselines.hub.messages import (
     MAX_UNPROCESSED,
+    ChunkKind,
     HubChunk,
     HubHeader,
     HubHeartbeat,
     HubHello,
     HubWelcome,
-    Kind,
     Taken,
     Want,
 )
@@ -34,7 +34,7 @@ u64 = st.integers(0, 2**64 - 1)
 progress = st.dictionaries(st.integers(0, 1023), u62, max_size=5)
 headers = st.builds(HubHeader, u64, u62, u62, progress, st.booleans())
 chunks = st.builds(
-    HubChunk, u64, u32, u32, st.binary(min_size=1, max_size=300), st.none() | headers, kind=st.sampled_from(Kind)
+    HubChunk, u64, u32, u32, st.binary(min_size=1, max_size=300), st.none() | headers, kind=st.sampled_from(ChunkKind)
 )
 frames = st.one_of(
     st.builds(HubHello, texts, u32, u64, u64, texts, u64, st.sampled_from([int(p) for p in Precision]), u64),
@@ -85,7 +85,7 @@ def test_a_welcome_that_holds_more_than_the_credit_is_refused():
 
 def whole(size: int, serial: int = 1) -> list[HubChunk]:
     payload = memoryview(random.Random(size).randbytes(size))
-    return list(split(payload, HubHeader(size, 5, 6), partial(HubChunk, serial, kind=Kind.CONTRIBUTION)))
+    return list(split(payload, HubHeader(size, 5, 6), partial(HubChunk, serial, kind=ChunkKind.CONTRIBUTION)))
 
 
 def reassemble(chunks: list[HubChunk], size: int) -> bytes:
@@ -117,7 +117,7 @@ SIZE = 2 * CHUNK_BYTES + 7
         lambda chunks: [chunks[0], *whole(SIZE, 2)],
         lambda chunks: whole(SIZE - 7),
         lambda chunks: whole(SIZE + 1),
-        lambda chunks: [*chunks[:2], HubChunk(1, 2, 3, b"short", kind=Kind.CONTRIBUTION)],
+        lambda chunks: [*chunks[:2], HubChunk(1, 2, 3, b"short", kind=ChunkKind.CONTRIBUTION)],
         lambda chunks: whole(SIZE, 0),
     ],
     ids=["headless", "swapped", "twice", "nested", "too small", "too large", "short end", "old"],

@@ -17,7 +17,7 @@ from gala.spec import parse
 from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.baselines.hub import HubClient, Identity, server
 from gala_worker.baselines.parameter_server.impala import ImpalaActor, ImpalaLearner
-from gala_worker.baselines.parameter_server.impala_rollouts import Batch, RolloutLayout
+from gala_worker.baselines.parameter_server.impala_rollouts import RolloutBatch, RolloutLayout
 from gala_worker.checkpointing.state import capture, restore
 from gala_worker.system.network.loop_thread import LoopThread
 from ports import hold_port
@@ -144,7 +144,7 @@ def test_newer_parameters_are_fetched_while_a_rollout_is_encoded(
         publish()
     packed = []
 
-    def encode(batch: Batch) -> list[memoryview]:
+    def encode(batch: RolloutBatch) -> list[memoryview]:
         publish()
         packed.append(batch)
         return RolloutLayout.encode(layout, batch)
@@ -161,7 +161,7 @@ def test_a_batch_with_a_non_finite_gradient_changes_nothing_and_is_reported_as_s
     learner, actor = run.begin(0), run.begin(1)
     before, update = learner.flat.vector.clone(), learner.algorithm._learner.update
 
-    def corrupted(batch: Batch, *args: Any, **options: Any) -> Update:
+    def corrupted(batch: RolloutBatch, *args: Any, **options: Any) -> Update:
         made: Update = update(batch._replace(rewards=batch.rewards.fill_(math.inf)), *args, **options)
         return made
 

@@ -11,7 +11,7 @@ import torch
 from gymnasium import spaces
 
 from gala.errors import MessageError
-from gala_worker.baselines.parameter_server.impala_rollouts import Batch, RolloutLayout
+from gala_worker.baselines.parameter_server.impala_rollouts import RolloutBatch, RolloutLayout
 from gala_worker.model.distributions import make_distribution
 from gala_worker.transport.messages import Reason
 
@@ -30,13 +30,15 @@ def layout(space: spaces.Box = VECTOR, actions: str = "discrete", *, recurrent: 
     return RolloutLayout(T, B, space, make_distribution(ACTIONS[actions]), state_size=H if recurrent else None)
 
 
-def rollout(space: spaces.Box = VECTOR, actions: str = "discrete", *, recurrent: bool = False, seed: int = 0) -> Batch:
+def rollout(
+    space: spaces.Box = VECTOR, actions: str = "discrete", *, recurrent: bool = False, seed: int = 0
+) -> RolloutBatch:
     generator = torch.Generator().manual_seed(seed)
     distribution = make_distribution(ACTIONS[actions])
     parameters = torch.randn(T, B, distribution.num_parameters, generator=generator)
     images = torch.randint(0, 256, (T + 1, B, *space.shape), dtype=torch.uint8, generator=generator)
     flags = torch.rand(3, T, B, generator=generator) < 0.3
-    return Batch(
+    return RolloutBatch(
         observations=images if space is ATARI else torch.randn(T + 1, B, *space.shape, generator=generator),
         actions=distribution.sample(parameters, generator),
         parameters=parameters,
@@ -49,7 +51,7 @@ def rollout(space: spaces.Box = VECTOR, actions: str = "discrete", *, recurrent:
     )
 
 
-def sent(rollout: Batch, form: RolloutLayout) -> bytes:
+def sent(rollout: RolloutBatch, form: RolloutLayout) -> bytes:
     return b"".join(form.encode(rollout))
 
 

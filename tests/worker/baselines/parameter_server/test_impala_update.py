@@ -14,7 +14,7 @@ from torch import Tensor
 from collectors import build_collector
 from gala.spec import Environment, Hyperparameters, Policy
 from gala_worker.algorithms.updates.a2c import A2C
-from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, Batch, RolloutLayout
+from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, RolloutBatch, RolloutLayout
 from gala_worker.baselines.parameter_server.impala_update import Impala
 from gala_worker.environments import Simulators, Transition, make_simulators
 from gala_worker.model import ActorCritic, make_policy
@@ -115,7 +115,9 @@ def test_on_policy_data_gives_the_a2c_update(kind: str, reduction: str) -> None:
     policy, flat, recorded = acted(record=True)
     assert torch.equal(recorded.actions, rollout.actions)
     start = flat.trainable.clone()
-    update = Impala(policy, flat, hyper, torch.float32).update(Batch.from_rollout(recorded), 0.25, measure_update=True)
+    update = Impala(policy, flat, hyper, torch.float32).update(
+        RolloutBatch.from_rollout(recorded), 0.25, measure_update=True
+    )
     scale = float(gradient.abs().max())
     torch.testing.assert_close(flat.gradient, gradient, rtol=1e-3, atol=1e-4 * scale)
     torch.testing.assert_close(flat.trainable, a2c, rtol=1e-3, atol=1e-5)
@@ -125,20 +127,20 @@ def test_on_policy_data_gives_the_a2c_update(kind: str, reduction: str) -> None:
     assert not torch.equal(flat.trainable, start)
 
 
-def gradient_of(policy: ActorCritic, flat: FlatState, batch: Batch, **hyper: Any) -> Tensor:
+def gradient_of(policy: ActorCritic, flat: FlatState, batch: RolloutBatch, **hyper: Any) -> Tensor:
     start = flat.vector.clone()
     Impala(policy, flat, Hyperparameters(**HYPER | hyper), torch.float32).update(batch, 0.0)
     flat.vector.copy_(start)
     return flat.gradient.clone()
 
 
-def pole() -> tuple[ActorCritic, FlatState, Batch]:
+def pole() -> tuple[ActorCritic, FlatState, RolloutBatch]:
     simulators = make_simulators(Environment(id="CartPole-v1"), B)
     policy, flat = learner(simulators)
-    return policy, flat, Batch.from_rollout(collector(simulators, policy).collect())
+    return policy, flat, RolloutBatch.from_rollout(collector(simulators, policy).collect())
 
 
-def behaved(policy: ActorCritic, batch: Batch, log_ratio: float) -> Batch:
+def behaved(policy: ActorCritic, batch: RolloutBatch, log_ratio: float) -> RolloutBatch:
     """Return the batch with behaviour probabilities such that pi / mu = exp(log_ratio)."""
     wanted = policy.actions.log_prob(batch.parameters, batch.actions) - log_ratio
     taken = torch.nn.functional.one_hot(batch.actions, 2).to(torch.float32)
@@ -209,7 +211,7 @@ def test_images_are_learned_from_in_bfloat16_in_about_the_same_direction() -> No
     observations, actions, _ = KINDS["images, choices"]
     simulators = RandomSimulators(observations, actions)
     policy, flat = learner(simulators)
-    batch = Batch.from_rollout(collector(simulators, policy).collect())
+    batch = RolloutBatch.from_rollout(collector(simulators, policy).collect())
     gradients = []
     for compute_type in (torch.float32, torch.bfloat16):
         start = flat.vector.clone()
@@ -225,7 +227,7 @@ def test_an_unrecorded_rollout_cannot_become_a_batch() -> None:
     policy, _ = learner(simulators)
     collect = collector(simulators, policy, record=False)
     with pytest.raises(ValueError, match="no recording"):
-        Batch.from_rollout(collect.collect())
+        RolloutBatch.from_rollout(collect.collect())
 
 
 @pytest.mark.slow
@@ -241,7 +243,7 @@ def test_the_largest_allowed_values_do_not_overflow_a_large_batch(actions: gymna
         drawn[:, 0] = parameters[:, 0, :2] = 1e12
     observations = torch.randn(steps + 1, simulators, *VECTOR.shape)
     flags = torch.zeros(3, steps, simulators, dtype=torch.bool)
-    batch = Batch(
+    batch = RolloutBatch(
         observations=observations,
         actions=drawn,
         parameters=parameters,

@@ -20,7 +20,7 @@ from gala_worker.algorithms.base import Algorithm
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.baselines.parameter_server import a3c, impala
-from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, Batch, RolloutLayout
+from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, RolloutBatch, RolloutLayout
 from gala_worker.baselines.parameter_server.impala_update import Impala
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import make_simulators
@@ -75,7 +75,7 @@ class LocalLearner:
             self.learner: Any = A2C(*learns)
         else:
             self.learner = (PPO if algorithm == "GALA-PPO" else Impala)(*learns, compute_type=torch.float32)
-        self.learns_from: Learn = Batch.from_rollout if algorithm == "IMPALA" else lambda rollout: rollout
+        self.learns_from: Learn = RolloutBatch.from_rollout if algorithm == "IMPALA" else lambda rollout: rollout
 
     def step(self) -> Any:
         return self.learner.update(self.learns_from(self.collector.collect()), 0.0)
@@ -132,7 +132,7 @@ def test_an_actor_detects_exactly_the_rollouts_that_the_learner_rejects(reward: 
     actor = LocalLearner("IMPALA", reward=reward)
     spaces = actor.simulators.observation_space, actor.policy.actions
     layout = RolloutLayout(STEPS, actor.simulators.num_simulators, *spaces)
-    payload = b"".join(layout.encode(Batch.from_rollout(actor.collector.collect())))
+    payload = b"".join(layout.encode(RolloutBatch.from_rollout(actor.collector.collect())))
     assert (actor.collector.find_bad_data() is None) == (layout.inspect(payload) is None) == (reward == MAX_REWARD)
 
 
@@ -140,7 +140,7 @@ def test_the_learner_rejects_a_non_finite_vector_next_to_an_image() -> None:
     actor = LocalLearner("IMPALA", policy=Policy(recurrent=True), on_the_way=np.nan, camera=True)
     spaces = actor.simulators.observation_space, actor.policy.actions
     layout = RolloutLayout(STEPS, 2, *spaces, state_size=actor.policy.trunk.num_features)
-    refusal = layout.inspect(b"".join(layout.encode(Batch.from_rollout(actor.collector.collect()))))
+    refusal = layout.inspect(b"".join(layout.encode(RolloutBatch.from_rollout(actor.collector.collect()))))
     assert refusal is not None
     assert refusal.detail == "observations in the rollout must be finite"
 

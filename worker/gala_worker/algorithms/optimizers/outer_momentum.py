@@ -27,7 +27,7 @@ MAX_RESPONSE: Final = 1.6
 update removes all of an error, as PPO's critic may."""
 
 
-class Rule(NamedTuple):
+class MomentumRule(NamedTuple):
     """The constants of new runs. They are stored with the average, so that a run keeps those that it began with."""
 
     decay: float = 0.6
@@ -41,9 +41,9 @@ class Rule(NamedTuple):
 class OuterMomentum:
     """The moving average for `parameters` [P]."""
 
-    def __init__(self, parameters: Tensor, rule: Rule | None = None) -> None:
+    def __init__(self, parameters: Tensor, rule: MomentumRule | None = None) -> None:
         self.average = torch.zeros_like(parameters, requires_grad=False)
-        self.rule = rule or Rule()
+        self.rule = rule or MomentumRule()
         self.weight = 0.0
         """A constant change moves the parameters 1 + weight times as far. At 0, do not call `extend_`."""
 
@@ -81,7 +81,7 @@ class OuterMomentum:
         fits = average.shape == self.average.shape and rule.shape == lowest.shape
         if fits and ((lowest <= rule) & (rule <= highest)).all():
             self.average.copy_(average)
-            self.rule = Rule(*rule.tolist())
+            self.rule = MomentumRule(*rule.tolist())
         else:
             notify("the stored momentum does not fit this learner, and restarts at 0", source=__name__)
         return True

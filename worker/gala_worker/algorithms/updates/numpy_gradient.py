@@ -27,7 +27,7 @@ from gala_worker.model.numpy.numpy_mlp import NumpyMlp
 from gala_worker.rollout import Rollout
 
 
-class Transitions(NamedTuple):
+class FlatRollout(NamedTuple):
     """The T * B transitions of a rollout, time first."""
 
     inputs: Array
@@ -120,17 +120,17 @@ class NumpyGradient:
     def average(self, terms: list[Terms]) -> Terms:
         return Terms(*torch.from_numpy(np.mean(np.array(terms), 0, dtype=np.float32)).unbind())
 
-    def _read(self, rollout: Rollout, valued: Rollout, inputs: Array, masks: Array | None) -> Transitions:
+    def _read(self, rollout: Rollout, valued: Rollout, inputs: Array, masks: Array | None) -> FlatRollout:
         """Return the transitions of `rollout`, with the targets that follow from the values of `valued`."""
         returns, advantages = compute_targets(valued, self._hyper.discount, self._hyper.gae_lambda)
         actions, valid = _flatten(rollout.actions.numpy()), rollout.valid.numpy().ravel()
         values = rollout.values.numpy()[:-1].ravel()
         advantages = self._scales.add(rollout, returns.ravel(), advantages.ravel(), valid, lambda: inputs)
-        return Transitions(inputs, masks, actions, returns.ravel(), advantages, valid, values)
+        return FlatRollout(inputs, masks, actions, returns.ravel(), advantages, valid, values)
 
     def _differentiate(
         self,
-        transitions: Transitions,
+        transitions: FlatRollout,
         chosen: Array,
         clip_range: float | None,
         entropy_coefficient: float,

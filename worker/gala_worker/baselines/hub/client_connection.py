@@ -19,13 +19,13 @@ from gala.errors import MessageError
 from gala.plan import RunPlan
 from gala_worker.baselines.hub.messages import (
     MAX_UNPROCESSED,
+    ChunkKind,
     HubChunk,
     HubFrame,
     HubHeader,
     HubHeartbeat,
     HubHello,
     HubWelcome,
-    Kind,
     Taken,
     Want,
 )
@@ -112,7 +112,7 @@ class ClientSession(OutboundSession):
         self._sending = upload.serial
         header = HubHeader(len(upload.buffer), upload.version, upload.steps)
         self._chunks = split(
-            memoryview(upload.buffer), header, partial(HubChunk, upload.serial, kind=Kind.CONTRIBUTION)
+            memoryview(upload.buffer), header, partial(HubChunk, upload.serial, kind=ChunkKind.CONTRIBUTION)
         )
         chunk = next(self._chunks)
         self._owner.contributions.bytes += len(chunk.payload)
@@ -134,7 +134,7 @@ class ClientSession(OutboundSession):
             case Refusal():
                 self.state = SessionState.CLOSED
                 self._owner.on_refusal(frame)
-            case HubChunk(kind=Kind.PARAMETERS) if self.state is SessionState.OPEN:
+            case HubChunk(kind=ChunkKind.PARAMETERS) if self.state is SessionState.OPEN:
                 self._on_chunk(frame)
             case Taken() if self.state is SessionState.OPEN:
                 if frame.serial > max(self._last_sent, self._sending):

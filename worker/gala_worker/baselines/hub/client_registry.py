@@ -20,13 +20,13 @@ from gala.plan import RunPlan
 from gala_worker.baselines.hub.contributions import BufferPool, Contribution, ContributionQueue
 from gala_worker.baselines.hub.messages import (
     MAX_UNPROCESSED,
+    ChunkKind,
     HubChunk,
     HubFrame,
     HubHeader,
     HubHeartbeat,
     HubHello,
     HubWelcome,
-    Kind,
     Taken,
     Want,
 )
@@ -126,7 +126,7 @@ class ServerSession(InboundSession[HubFrame]):
         header = HubHeader(
             len(payload), snapshot.version, 0, dict(snapshot.progress), snapshot.finished, snapshot.frozen
         )
-        self._chunks = split(payload, header, partial(HubChunk, snapshot.serial, kind=Kind.PARAMETERS))
+        self._chunks = split(payload, header, partial(HubChunk, snapshot.serial, kind=ChunkKind.PARAMETERS))
         chunk = next(self._chunks)
         actor.parameters.bytes += len(chunk.payload)
         return chunk
@@ -149,7 +149,7 @@ class ServerSession(InboundSession[HubFrame]):
             self._handshake(frame, now)
             return
         match frame:
-            case HubChunk(kind=Kind.CONTRIBUTION):
+            case HubChunk(kind=ChunkKind.CONTRIBUTION):
                 self._on_chunk(actor, frame)
             case Want():
                 if frame.serial > self._last_serial:

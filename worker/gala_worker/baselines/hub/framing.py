@@ -12,13 +12,13 @@ from gala.names import COUNT_LIMIT
 from gala.wire import hub_pb2
 from gala_worker.baselines.hub.messages import (
     MAX_UNPROCESSED,
+    ChunkKind,
     HubChunk,
     HubFrame,
     HubHeader,
     HubHeartbeat,
     HubHello,
     HubWelcome,
-    Kind,
     Taken,
     Want,
 )
@@ -30,7 +30,7 @@ pb: Any = hub_pb2
 """The generated module, untyped: incoming values are validated here."""
 
 _LENGTH_DELIMITED: Final = 2
-_TAGS: Final = {kind << 3 | _LENGTH_DELIMITED: kind for kind in Kind}
+_TAGS: Final = {kind << 3 | _LENGTH_DELIMITED: kind for kind in ChunkKind}
 """The kind of chunk, by the first byte of its frame."""
 
 
@@ -68,7 +68,7 @@ def _encode_chunk(chunk: HubChunk) -> bytes:
     return framing.join_chunk(chunk.kind << 3 | _LENGTH_DELIMITED, head.SerializeToString(), chunk.payload)
 
 
-def _decode_chunk(kind: Kind, data: memoryview) -> HubChunk:
+def _decode_chunk(kind: ChunkKind, data: memoryview) -> HubChunk:
     encoded, payload = framing.split_chunk(data)
     head = framing.parse(pb.HubChunk(), encoded)
     header = None

@@ -12,7 +12,7 @@ MAX_UNPROCESSED: Final = 2
 """An actor's credit: the limit on its contributions that are in transit or queued at the hub."""
 
 
-class Kind(enum.IntEnum):
+class ChunkKind(enum.IntEnum):
     """The type of message that a chunk belongs to. Values are the field numbers in hub.proto."""
 
     CONTRIBUTION = 1
@@ -68,7 +68,7 @@ class HubHeader:
 class HubChunk(BaseChunk[HubHeader]):
     """A chunk in either direction. `number` is the message's serial among the messages of its kind."""
 
-    kind: Kind = field(kw_only=True)
+    kind: ChunkKind = field(kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ from gala_worker.algorithms.base import WAIT_SECONDS, PolicySetup, Setup
 from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.baselines.hub import Contribution
 from gala_worker.baselines.parameter_server.base import ParameterServer, ParameterServerWorker
-from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, Arrays, Batch, RolloutLayout
+from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, Arrays, RolloutBatch, RolloutLayout
 from gala_worker.baselines.parameter_server.impala_update import Impala
 from gala_worker.checkpointing.state import Counters
 from gala_worker.model.networks.memory import Gru
@@ -126,4 +126,4 @@ class ImpalaActor(ParameterServerWorker):
         self._hub.request()  # fetch newer parameters while the rollout is encoded and sent
         counters.updates += 1
         counters.steps += rollout.num_steps
-        self.push(self._layout.encode(Batch.from_rollout(rollout)), rollout.num_steps)
+        self.push(self._layout.encode(RolloutBatch.from_rollout(rollout)), rollout.num_steps)

@@ -1,7 +1,7 @@
 """The wire format of an IMPALA contribution, one recorded rollout, and its assembly into the learner's batch.
 
-An actor encodes a rollout and the hub carries the bytes. The learner decodes several and joins them into the `Batch`
-for `impala_update`.
+An actor encodes a rollout and the hub carries the bytes. The learner decodes several and joins them into the
+`RolloutBatch` for `impala_update`.
 
 All contributions of a run have the same size, which both sides compute from the spec: T steps, B simulators, the spaces
 and the size of the recurrent state. There is no header, only concatenated little-endian arrays, widest dtype first so
@@ -38,7 +38,7 @@ batch. A GRU's state lies within [-1, 1] up to rounding; that of another memory 
 _FLAGS: Final = ("terminated", "truncated", "valid", "starts")
 
 
-class Batch(NamedTuple):
+class RolloutBatch(NamedTuple):
     """Recorded rollouts of N simulators from one or more actors, on the learner's device."""
 
     observations: Tensor
@@ -59,7 +59,7 @@ class Batch(NamedTuple):
     """[N, H], the recurrent state before the first step, or None."""
 
     @classmethod
-    def from_rollout(cls, rollout: Rollout) -> Batch:
+    def from_rollout(cls, rollout: Rollout) -> RolloutBatch:
         """Wrap one recorded rollout without copying it.
 
         Raises:
@@ -140,7 +140,7 @@ class RolloutLayout:
         self.num_bytes = offset
         """The size of every contribution."""
 
-    def encode(self, rollout: Batch) -> list[memoryview]:
+    def encode(self, rollout: RolloutBatch) -> list[memoryview]:
         """Return the arrays as byte buffers, in order. On a CPU they are views into the rollout.
 
         Raises:
@@ -213,7 +213,7 @@ class RolloutLayout:
         if not self._actions.log_prob(*tensors).isfinite().all():
             raise MessageError("actions in the rollout must have a finite log-probability under its policy")
 
-    def join(self, rollouts: Sequence[Arrays], device: torch.device) -> Batch:
+    def join(self, rollouts: Sequence[Arrays], device: torch.device) -> RolloutBatch:
         """Copy decoded rollouts, in order, into one batch on `device`."""
 
         def joined(name: str, axis: int) -> Tensor:
@@ -222,6 +222,6 @@ class RolloutLayout:
                 return tensor.pin_memory().to(device, non_blocking=True)
             return tensor
 
-        names = [name for name in Batch._fields if name != "state"]
+        names = [name for name in RolloutBatch._fields if name != "state"]
         state = joined("state", 0) if "state" in rollouts[0] else None
-        return Batch(**{name: joined(name, 1) for name in names}, state=state)
+        return RolloutBatch(**{name: joined(name, 1) for name in names}, state=state)

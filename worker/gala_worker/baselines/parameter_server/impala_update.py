@@ -12,7 +12,7 @@ import torch
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.updates.a2c import A2C, Update, scheduled_entropy_coefficient
 from gala_worker.algorithms.updates.losses import a2c_loss
-from gala_worker.baselines.parameter_server.impala_rollouts import Batch
+from gala_worker.baselines.parameter_server.impala_rollouts import RolloutBatch
 from gala_worker.baselines.parameter_server.vtrace import vtrace
 from gala_worker.model import ActorCritic
 from gala_worker.model.batch import forward_batch
@@ -37,7 +37,7 @@ class Impala:
         self._a2c = A2C(policy, flat, hyperparameters)
         self.optimizer = self._a2c.optimizer
 
-    def update(self, batch: Batch, progress: float, *, measure_update: bool = False) -> Update:
+    def update(self, batch: RolloutBatch, progress: float, *, measure_update: bool = False) -> Update:
         """Take one gradient step on `batch`, updating `flat.trainable` in place and then the observation statistics.
 
         Nothing changes if the gradient norm is not finite. `progress`, the fraction of the run's total steps in [0, 1],

@@ -20,7 +20,7 @@ MAX_DELAY_SECONDS: Final = 2.0
 MAX_TRACEBACK: Final = 4000
 
 
-class Failure(NamedTuple):
+class ProcessFailure(NamedTuple):
     """The reason why a process has ended."""
 
     kind: Kind
@@ -31,7 +31,7 @@ class Failure(NamedTuple):
     """A fault that GALA has diagnosed, such as an observation outside its space."""
 
     @classmethod
-    def from_exception(cls, error: BaseException) -> Failure:
+    def from_exception(cls, error: BaseException) -> ProcessFailure:
         """Describe an exception as text, since a custom one may not be picklable."""
         kind: Kind = "outage" if is_outage(error) else "bug" if isinstance(error, BUGS) else "exception"
         known = error if isinstance(error, GalaError) else None
@@ -39,7 +39,7 @@ class Failure(NamedTuple):
         return cls(kind, f"raised {describe_exception((known and error.__cause__) or error)}", trace, known)
 
     @classmethod
-    def from_exit(cls, code: int) -> Failure:
+    def from_exit(cls, code: int) -> ProcessFailure:
         """Describe an exit code, which is negative after a signal."""
         if code >= 0:
             return cls("exit", f"exited with code {code}")

@@ -30,7 +30,7 @@ from gala.formats.simulator_restarts import REMEDY
 from gala.support.plural import format_plural
 from gala_worker.environments.creation import connections, readiness
 from gala_worker.environments.creation.registry import CLOSE_SECONDS, TOTAL_CLOSE_SECONDS
-from gala_worker.environments.pool.failures import Failure, RestartBudget
+from gala_worker.environments.pool.failures import ProcessFailure, RestartBudget
 from gala_worker.environments.pool.worker import Answer, Command, Description, LogLine, ResetResult, encode
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.system import notices
@@ -109,7 +109,7 @@ class Owner(Protocol):
     def log(self, line: LogLine) -> None:
         """Log a line of the process."""
 
-    def report_restart(self, process: SimulatorProcess, failure: Failure) -> None:
+    def report_restart(self, process: SimulatorProcess, failure: ProcessFailure) -> None:
         """Report that the process is going to be restarted."""
 
 
@@ -145,7 +145,7 @@ class SimulatorProcess:
         """Called when it becomes lost. Returns whether the failure counts as the end of an episode."""
         self._seed = self._failures = self._attempts = 0
         self._ends_episode = False
-        self._failure: Failure | None = None
+        self._failure: ProcessFailure | None = None
         self._since, self._waited = 0.0, 0.0
         """The beginning of the request or the state, and the time since then without that of a frozen pod."""
         self._starting_seconds: float | None = None
@@ -236,10 +236,10 @@ class SimulatorProcess:
                 self._launch()
         elif self._queue and self._starting_seconds is not None:
             if self._starting_seconds > limits.start_seconds:
-                self._end(Failure("timeout", ""), kills=True)
+                self._end(ProcessFailure("timeout", ""), kills=True)
         elif self._queue and self._waited > limits.step_seconds:
             cause = f"has not responded within {limits.step_seconds:g} s (spec.supervision.stepTimeoutSeconds)"
-            self._end(Failure("timeout", cause), kills=True)
+            self._end(ProcessFailure("timeout", cause), kills=True)
 
     def begin_stop(self) -> None:
         """Ask the process to close its simulators. `finish_stop` must follow."""
@@ -332,7 +332,7 @@ class SimulatorProcess:
             if self._queue:
                 self._write()
 
-    def _end(self, failure: Failure | None, *, kills: bool = False, is_planned: bool = False) -> None:
+    def _end(self, failure: ProcessFailure | None, *, kills: bool = False, is_planned: bool = False) -> None:
         """Give the process up, and await its exit. Without a `failure`, its exit code is the cause."""
         assert self._connection is not None
         self._owner.selector.unregister(self._connection)
@@ -375,12 +375,12 @@ class SimulatorProcess:
         key = self.simulators[0], self._failures, use
         return int(np.random.SeedSequence((self.first_seed, self._seed), spawn_key=key).generate_state(1)[0] >> 2)
 
-    def _on_exit(self, failure: Failure | None) -> None:
+    def _on_exit(self, failure: ProcessFailure | None) -> None:
         self._owner.selector.unregister(self.keeper.connection)
         self._state = "stopped"
         try:
             code = self.keeper.connection.recv()
-            delay = self._choose_delay(failure or Failure.from_exit(code))
+            delay = self._choose_delay(failure or ProcessFailure.from_exit(code))
         except BaseException as error:
             self._queue.clear()
             if isinstance(error, EOFError | ConnectionError):
@@ -392,7 +392,7 @@ class SimulatorProcess:
         if not delay:
             self._launch()
 
-    def _choose_delay(self, failure: Failure) -> float:
+    def _choose_delay(self, failure: ProcessFailure) -> float:
         """Return the seconds until the next process starts, or raise the error for which there is none."""
         limits, has_started = self._owner.limits, self.first is not None
         if self._starting_seconds is not None:
@@ -417,7 +417,7 @@ class SimulatorProcess:
     def _describe_obstacle(self) -> str:
         return "" if self._failure is None else f"it {self._failure.cause}"
 
-    def _describe_end(self, failure: Failure) -> Exception:
+    def _describe_end(self, failure: ProcessFailure) -> Exception:
         message = f"{self.name} {failure.cause}"
         if owed := self.budget.owed:
             restarts = format_plural(owed, "restart")

@@ -27,7 +27,7 @@ from gala_worker.environments.creation.native import stack_rows
 from gala_worker.environments.creation.readiness import OnWait
 from gala_worker.environments.creation.registry import CLOSE_SECONDS, has_vector_entry
 from gala_worker.environments.pool.calls import DECLARATION, CallHistory, describe_call
-from gala_worker.environments.pool.failures import Failure
+from gala_worker.environments.pool.failures import ProcessFailure
 from gala_worker.environments.pool.journal import Journal
 from gala_worker.environments.pool.process import Limits, Request, SimulatorProcess
 from gala_worker.environments.pool.supervisor import CHECK_SECONDS, Supervisor
@@ -47,7 +47,7 @@ class Restart(NamedTuple):
 
     name: str
     simulators: range
-    failure: Failure
+    failure: ProcessFailure
     cut_episodes: int
     """The episodes that it has cut off. One that ends with the penalty is not among them."""
     repeated: list[str]
@@ -313,7 +313,7 @@ class PooledSimulators:
         episodes = [step.episode for step in saved.values() if step.episode is not None]
         return StepDetails(episodes, True, before[flags[1]], last if self._keeps_last else None)
 
-    def _report_restart(self, process: SimulatorProcess, failure: Failure) -> None:
+    def _report_restart(self, process: SimulatorProcess, failure: ProcessFailure) -> None:
         cut = 0
         for member in self._members:
             if member.process is process:

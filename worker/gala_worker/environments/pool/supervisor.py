@@ -12,7 +12,7 @@ from typing import Final
 from gala_worker.environments.creation.readiness import OnWait
 from gala_worker.environments.creation.registry import prepare_start_method
 from gala_worker.environments.pool import worker
-from gala_worker.environments.pool.failures import Failure
+from gala_worker.environments.pool.failures import ProcessFailure
 from gala_worker.environments.pool.process import Limits, Maker, SimulatorProcess
 from gala_worker.environments.pool.worker import LogLine
 from gala_worker.system.processes.keeper import Keeper
@@ -34,7 +34,7 @@ class Supervisor:
         *,
         threads: int | None = None,
         on_wait: OnWait = lambda awaited: None,
-        on_restart: Callable[[SimulatorProcess, Failure], None] = lambda process, failure: None,
+        on_restart: Callable[[SimulatorProcess, ProcessFailure], None] = lambda process, failure: None,
     ) -> None:
         """Call it after the user's module has been imported, since that decides how the processes can be started.
 
@@ -91,7 +91,7 @@ class Supervisor:
                 self._logged.add(line.text)
             logging.getLogger(line.logger).log(line.level, "%s", line.text)
 
-    def report_restart(self, process: SimulatorProcess, failure: Failure) -> None:
+    def report_restart(self, process: SimulatorProcess, failure: ProcessFailure) -> None:
         """Pass a restart on to `on_restart`."""
         self._on_restart(process, failure)
 

@@ -34,7 +34,7 @@ from gala_worker.environments.base import Episode, Observations
 from gala_worker.environments.creation import connections
 from gala_worker.environments.creation.normalisers import Normaliser
 from gala_worker.environments.creation.registry import has_vector_entry
-from gala_worker.environments.pool.failures import Failure
+from gala_worker.environments.pool.failures import ProcessFailure
 from gala_worker.environments.pool.journal import Journal
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.vector import VectorSimulators
@@ -111,7 +111,7 @@ class Answer(NamedTuple):
     result: Any = None
     error: Exception | None = None
     """That of a `call` or `set_attr`, after which the process goes on."""
-    failure: Failure | None = None
+    failure: ProcessFailure | None = None
     logs: tuple[LogLine | Notice, ...] = ()
 
 
@@ -222,7 +222,7 @@ class _Server:
             answer = Answer(self._execute(command, arguments))
             message = self._encode(answer)
         except (Exception, SystemExit) as error:  # a custom environment can raise anything
-            failure = Failure.from_exception(error)
+            failure = ProcessFailure.from_exception(error)
             if failure.error is None and (self._simulators is not None or failure.kind != "outage"):
                 log.exception("a simulator failed")
             is_survived = command in ("call", "set_attr") and failure.kind != "outage"

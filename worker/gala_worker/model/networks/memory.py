@@ -30,7 +30,7 @@ TRIAL_TOLERANCE: Final = 1e-3
 """The difference, relative to the largest output, that counts as rounding."""
 
 
-class Memory(nn.Module):
+class MemoryModule(nn.Module):
     """The interface. Only `sequence` has a default."""
 
     num_outputs: int
@@ -53,7 +53,7 @@ class Memory(nn.Module):
         return torch.stack(outputs)
 
 
-class Gru(nn.GRUCell, Memory):
+class Gru(nn.GRUCell, MemoryModule):
     """A GRU, whose state is its output."""
 
     @property
@@ -73,7 +73,7 @@ class Gru(nn.GRUCell, Memory):
         return _run_layer(torch.gru, self, features, state[None])
 
 
-class Lstm(nn.LSTMCell, Memory):
+class Lstm(nn.LSTMCell, MemoryModule):
     """An LSTM, whose state is its output followed by its cell."""
 
     def __init__(self, num_features: int, size: int) -> None:
@@ -101,8 +101,8 @@ def _run_layer(kernel: Any, cell: nn.RNNCellBase, features: Tensor, state: objec
     return outputs
 
 
-class CustomMemory(UserModule, Memory):
-    """Wraps a user's module with the methods of `Memory`. Its state may have any shape, and is flattened here."""
+class CustomMemory(UserModule, MemoryModule):
+    """Wraps a user's module with the methods of `MemoryModule`. Its state may have any shape, and is flattened here."""
 
     sent_tensors: frozenset[str] = frozenset()
     _failed_steps: int | None = None
@@ -171,7 +171,7 @@ class CustomMemory(UserModule, Memory):
                     state = self.initial_state().expand(3, -1)
                     for each in features[:2]:
                         state = _check("the state of step()", self.step(each, state)[1])
-                    acted = Memory.sequence(self, features[2 : 2 + steps, 1:2], state[1:2])
+                    acted = MemoryModule.sequence(self, features[2 : 2 + steps, 1:2], state[1:2])
                 learned = self.sequence(features[2 : 2 + steps], state)
                 break
             except Exception:  # user code may raise anything
@@ -209,7 +209,7 @@ def _check(subject: str, found: object, shape: tuple[int | None, ...] | None = N
     return found
 
 
-def make_memory(settings: Settings, num_features: int) -> Memory:
+def make_memory(settings: Settings, num_features: int) -> MemoryModule:
     """Build the memory behind a trunk with this many features.
 
     Raises:

@@ -32,7 +32,7 @@ from gala_worker.model.distributions import (
 Array = npt.NDArray[Any]
 
 
-class Evaluation(NamedTuple):
+class Likelihoods(NamedTuple):
     """The log-probabilities of N actions and the entropies of their distributions."""
 
     log_prob: Array
@@ -56,7 +56,7 @@ class NumpyDistribution(ABC):
         """Sample actions."""
 
     @abstractmethod
-    def evaluate(self, parameters: Array, actions: Array) -> Evaluation:
+    def evaluate(self, parameters: Array, actions: Array) -> Likelihoods:
         """Return the log-probabilities of the actions, the entropies, and their backward pass."""
 
 
@@ -91,7 +91,7 @@ class _Categorical(NumpyDistribution):
         actions: Array = (parameters - np.log(self._noise.draw(parameters.shape, generator))).argmax(0)
         return actions
 
-    def evaluate(self, parameters: Array, actions: Array) -> Evaluation:
+    def evaluate(self, parameters: Array, actions: Array) -> Likelihoods:
         log_probs = parameters - np.maximum.reduce(parameters)
         probs = np.exp(log_probs)
         total = np.add.reduce(probs)
@@ -106,7 +106,7 @@ class _Categorical(NumpyDistribution):
                 gradient -= by_entropy * probs * (log_probs + entropy)
             return gradient
 
-        return Evaluation(np.add.reduce(log_probs * is_chosen), entropy, backward)
+        return Likelihoods(np.add.reduce(log_probs * is_chosen), entropy, backward)
 
 
 class _MultiCategorical(NumpyDistribution):
@@ -120,10 +120,10 @@ class _MultiCategorical(NumpyDistribution):
     def sample(self, parameters: Array, generator: Generator) -> Array:
         return np.stack([choice.sample(parameters[rows], generator) for choice, rows in self._choices], -1)
 
-    def evaluate(self, parameters: Array, actions: Array) -> Evaluation:
+    def evaluate(self, parameters: Array, actions: Array) -> Likelihoods:
         pairs = zip(self._choices, actions.T, strict=True)
         parts = [choice.evaluate(parameters[rows], chosen) for (choice, rows), chosen in pairs]
-        return Evaluation(
+        return Likelihoods(
             np.add.reduce([part.log_prob for part in parts]),
             np.add.reduce([part.entropy for part in parts]),
             lambda by_log_prob, by_entropy: np.concatenate([part.backward(by_log_prob, by_entropy) for part in parts]),
@@ -140,7 +140,7 @@ class _DiagonalGaussian(NumpyDistribution):
         mean, log_std = parameters[: self._size], parameters[self._size :]
         return np.ascontiguousarray((self._noise.draw(mean.shape, generator) * np.exp(log_std) + mean).T)
 
-    def evaluate(self, parameters: Array, actions: Array) -> Evaluation:
+    def evaluate(self, parameters: Array, actions: Array) -> Likelihoods:
         mean, log_std = parameters[: self._size], parameters[self._size :]
         precision = np.exp(-log_std)
         distance = (actions.T - mean) * precision
@@ -150,14 +150,14 @@ class _DiagonalGaussian(NumpyDistribution):
             return np.concatenate((by_log_prob * distance * precision, by_log_prob * (squared - 1.0) + by_entropy))
 
         log_prob = -np.add.reduce(0.5 * squared + log_std + HALF_LOG_TAU)
-        return Evaluation(log_prob, np.add.reduce(log_std + (0.5 + HALF_LOG_TAU)), backward)
+        return Likelihoods(log_prob, np.add.reduce(log_std + (0.5 + HALF_LOG_TAU)), backward)
 
 
 class _Bernoulli(NumpyDistribution):
     def sample(self, parameters: Array, generator: Generator) -> Array:
         return self._original.sample(torch.from_numpy(np.ascontiguousarray(parameters.T)), generator).numpy()
 
-    def evaluate(self, parameters: Array, actions: Array) -> Evaluation:
+    def evaluate(self, parameters: Array, actions: Array) -> Likelihoods:
         softplus = np.logaddexp(0.0, parameters)
         probs = np.exp(parameters - softplus)
 
@@ -166,7 +166,7 @@ class _Bernoulli(NumpyDistribution):
             return gradient
 
         log_prob = np.add.reduce(actions.T * parameters - softplus)
-        return Evaluation(log_prob, np.add.reduce(softplus - parameters * probs), backward)
+        return Likelihoods(log_prob, np.add.reduce(softplus - parameters * probs), backward)
 
 
 NUMPY_FORMS: Final[Mapping[type[ActionDistribution], Callable[[Any], NumpyDistribution]]] = {

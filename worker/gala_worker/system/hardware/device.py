@@ -12,7 +12,7 @@ from typing import Final
 import torch
 
 from gala import names
-from gala.spec.pod.worker import Worker
+from gala.spec.pod.worker import WorkerSettings
 from gala_worker.system.hardware import processor
 
 log = logging.getLogger(__name__)
@@ -53,7 +53,7 @@ def choose_device(rank: int, gpus: int, *, is_reserved: bool = False) -> torch.d
     """
     global _selection  # a process has one device, as it has one current CUDA device
     _selection = _select_gpu(rank) if gpus > 0 else DeviceSelection()
-    if _selection.gpu_problem and (is_reserved or gpus != Worker().gpus or _has_nvidia_driver()):
+    if _selection.gpu_problem and (is_reserved or gpus != WorkerSettings().gpus or _has_nvidia_driver()):
         log.warning("worker.gpus is %d, but computing on the CPU: %s", gpus, _selection.gpu_problem)
     return _selection.device
 

@@ -15,7 +15,7 @@ SHARE_TOLERANCE: Final = 0.1
 MIN_ACTING_SHARE: Final = 0.7
 
 
-class BatchCheck(Check):
+class BatchFillCheck(Check):
     """Compares the steps that a learner collects with those for which its batch has room."""
 
     def on_update(self, training: Training, update: UpdateResult | None) -> None:

@@ -87,7 +87,7 @@ class RunSteps:
             raise UsageError(f"was recorded with another {', '.join(sorted(stale.causes)):.200}; {_CHOICES}")
         stale.report(f"{self._subject}: the run")
 
-    def _read(self, path: str) -> parts.Part:
+    def _read(self, path: str) -> parts.BufferPart:
         if self._stored is None:
             return parts.read_part(self._folder / path)
         with tempfile.TemporaryDirectory(prefix="gala-experience-") as folder:

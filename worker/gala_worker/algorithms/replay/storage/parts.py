@@ -3,7 +3,7 @@
 `gala.formats.replay_files` has their names. Their metadata are:
 
     format      `FORMAT`
-    record      JSON, the fields of `Record`
+    record      JSON, the fields of `PartRecord`
     checksum    CRC-32 of the record, and of the arrays in the order of `Steps`
 
 `migrate` brings a part of an earlier format up to date.
@@ -33,7 +33,7 @@ _ARRAYS: Final = {"gala-replay/1": 7, "gala-replay/2": 9, "gala-replay/3": 9, FO
 """By format, the number of the first fields of `Steps` that a part has."""
 
 
-class Record(NamedTuple):
+class PartRecord(NamedTuple):
     """The origin of a part's steps, and its learner's accounts when it was written."""
 
     spaces: Mapping[str, Any]
@@ -52,14 +52,14 @@ class Record(NamedTuple):
     """`SourceHashes.read_callbacks`; None in the first two formats."""
 
 
-class Part(NamedTuple):
+class BufferPart(NamedTuple):
     """The content of one file."""
 
     steps: Steps
-    record: Record
+    record: PartRecord
 
 
-def write_part(path: Path, part: Part) -> None:
+def write_part(path: Path, part: BufferPart) -> None:
     """Write a part atomically. Raises: CheckpointError."""
     record = json.dumps(part.record._asdict())
     metadata = {"format": FORMAT, "record": record, "checksum": _compute_checksum(record, part.steps)}
@@ -70,20 +70,20 @@ def write_part(path: Path, part: Part) -> None:
         raise CheckpointError(f"cannot write the replay buffer's steps to {path}: {error}") from error
 
 
-def read_record(path: Path) -> Record:
+def read_record(path: Path) -> PartRecord:
     """Read a part's record, without verifying it. Raises: CheckpointError."""
     with _open(path) as (_, metadata):
         return migrate(path.name, metadata, [])[0]
 
 
-def read_part(path: Path) -> Part:
+def read_part(path: Path) -> BufferPart:
     """Read and verify a part. Raises: CheckpointError if it is unreadable, damaged or of another format."""
     with _open(path) as (file, metadata):
         arrays = [file.get_tensor(name) for name in Steps._fields[: _ARRAYS[metadata["format"]]]]
         if metadata["checksum"] != _compute_checksum(metadata.get("record", ""), arrays):
             raise ValueError("its checksum does not match")
         record, arrays = migrate(path.name, metadata, arrays)
-        return Part(Steps(*arrays), record)
+        return BufferPart(Steps(*arrays), record)
 
 
 @contextmanager
@@ -98,16 +98,16 @@ def _open(path: Path) -> Iterator[tuple[Any, Mapping[str, str]]]:
         raise CheckpointError(f"{path.name} cannot be read: {error}") from error
 
 
-def migrate(name: str, metadata: Mapping[str, str], arrays: list[Any]) -> tuple[Record, list[Any]]:
+def migrate(name: str, metadata: Mapping[str, str], arrays: list[Any]) -> tuple[PartRecord, list[Any]]:
     """Return the record of the part with this file name, and its `arrays`, if any, with those that its format lacks.
 
     Format 1 has no record and no episodes. A step continues its simulator's previous one in the part if it begins with
     that one's next observation. Up to format 3, a next observation that equals the one before counts as missing.
     """
     if metadata["format"] == "gala-replay/1":
-        record = Record(json.loads(metadata["spaces"]), int(metadata["made"]))
+        record = PartRecord(json.loads(metadata["spaces"]), int(metadata["made"]))
     else:
-        record = Record(**json.loads(metadata["record"]))
+        record = PartRecord(**json.loads(metadata["record"]))
     if not arrays or metadata["format"] == FORMAT:
         return record, arrays
     before, after = (each.reshape(len(each), -1).view(np.uint8) for each in (arrays[0], arrays[4]))  # NaN equals NaN

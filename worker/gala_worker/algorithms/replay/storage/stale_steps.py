@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from gala.formats.notices import Kind
-from gala_worker.algorithms.replay.storage.parts import Record
+from gala_worker.algorithms.replay.storage.parts import PartRecord
 from gala_worker.system.notices import notify
 from gala_worker.system.user_code.pickled_hashes import hash_bytes
 from gala_worker.system.user_code.source_hashes import SourceHashes
@@ -28,7 +28,7 @@ class StaleSteps:
         self.steps = self._unchecked = 0
         self.causes = set[str]()
 
-    def _list_changes(self, record: Record) -> set[str]:
+    def _list_changes(self, record: PartRecord) -> set[str]:
         changes = self._sources.list_changes(record.code or {})
         if record.callbacks is not None:
             for id_ in record.callbacks.keys() | self._callbacks.keys():
@@ -37,13 +37,13 @@ class StaleSteps:
                     changes.add(f"the callback {id_}")
         return changes
 
-    def _is_whole(self, record: Record) -> bool:
+    def _is_whole(self, record: PartRecord) -> bool:
         """Return whether a record covers all that matters. Those of 0.7.0 and 0.8.0 may not."""
         of_script = (text for name, text in (record.code or {}).items() if name.isidentifier())  # a file may be empty
         has_code = record.code is not None and hash_bytes(b"") not in of_script
         return record.callbacks is not None or (has_code and not self._has_callbacks)
 
-    def leaves_out(self, steps: int, record: Record, *, task: str, successor: Record | None = None) -> bool:
+    def leaves_out(self, steps: int, record: PartRecord, *, task: str, successor: PartRecord | None = None) -> bool:
         """Judge a part with that many `steps`.
 
         Args:

@@ -28,7 +28,7 @@ from gala_worker.algorithms.base import Setup
 from gala_worker.algorithms.replay.steps.buffer import ReplayBuffer, Steps
 from gala_worker.algorithms.replay.steps.spaces import OtherSpacesError, check_spaces
 from gala_worker.algorithms.replay.storage import tally
-from gala_worker.algorithms.replay.storage.parts import Part, Record, read_part, read_record, write_part
+from gala_worker.algorithms.replay.storage.parts import BufferPart, PartRecord, read_part, read_record, write_part
 from gala_worker.algorithms.replay.storage.stale_steps import FIELD, MAX_SHOWN, StaleSteps
 from gala_worker.checkpointing.state import Counters
 from gala_worker.system.notices import notify
@@ -71,11 +71,11 @@ class ReplayStore:
         self.learners, self.given_up = setup.plan.spec.learners, {*setup.plan.given_up} - {self._rank}
         """See `replay_files.find_heir`. A learner that is started again may still find itself in the plan's list."""
         self.task = task
-        """`Record.task` of new steps. Unless a callback has named it, `load` takes that of the last stored ones."""
+        """`PartRecord.task` of new steps. Unless a callback has named it, `load` takes that of the last stored ones."""
         self.rejected = self.stale = 0
         """The steps since the last write that the owner has not added, and the stale ones that are left out."""
         self._made: dict[str, int] = {}
-        """`Record.made` of every part that this process has read or written; 0 if it is unusable."""
+        """`PartRecord.made` of every part that this process has read or written; 0 if it is unusable."""
         self._replaced = {names.learner_directory(self._rank): ("", 0)}
         self._saved, self._next_first = 0, counters.global_steps
         """`ReplayBuffer.added` at the last write, and the FIRST of the next part."""
@@ -109,9 +109,9 @@ class ReplayStore:
                     f"the stored replay buffer {error}; undo that, or set {FIELD}=true to go on without it"
                 ) from error
 
-    def _read_last_records(self, paths: list[str]) -> list[Record]:
+    def _read_last_records(self, paths: list[str]) -> list[PartRecord]:
         """Return the record of each rank's newest readable part, the newest first, and take over their accounts."""
-        found: dict[int, Record] = {}
+        found: dict[int, PartRecord] = {}
         for path in paths:
             with suppress(CheckpointError):
                 if (rank := replay_files.get_rank(path)) not in found:
@@ -165,7 +165,7 @@ class ReplayStore:
         stale.report(f"learner {self._rank}")
         return self._buffer.added > before
 
-    def _find_successor(self, paths: list[str]) -> Record | None:
+    def _find_successor(self, paths: list[str]) -> PartRecord | None:
         """Return the oldest record of the present format."""
         for path in reversed(replay_files.sort_parts(paths)):
             with suppress(CheckpointError):
@@ -223,8 +223,8 @@ class ReplayStore:
             steps.size + self.rejected,
         )
         code, callbacks = self._sources.read(), self._sources.read_callbacks()
-        record = Record(self._spaces, made, code, self.task or "", self._replaced, self._reported, callbacks)
-        write_part(self._run_dir / path, Part(steps, record))
+        record = PartRecord(self._spaces, made, code, self.task or "", self._replaced, self._reported, callbacks)
+        write_part(self._run_dir / path, BufferPart(steps, record))
         self._made[path], self.rejected, self.task = made, 0, record.task
         self._saved, self._next_first = self._saved + steps.size, self._next_first + steps.size
 
