@@ -250,6 +250,14 @@ def test_a_part_of_the_first_format_gets_the_episodes_that_its_observations_prov
     assert (steps.episodes - steps.episodes[0]).tolist() == [0, 2] * 8 + [1, 3] * 8
 
 
+@pytest.mark.parametrize("run", ["runs-0b7c6418/replay", "runs-04fa3e3d/heater"])
+def test_in_an_earlier_format_a_repeated_observation_counts_as_missing(run):
+    (file,) = list_parts(Path(__file__).parents[3] / "compatibility" / run / "learner-0/replay")
+    steps = parts.read_part(file).steps
+    assert steps.has_next.tolist() == (steps.observations != steps.next_observations).any(1).tolist()
+    assert not steps.has_next[steps.terminated].any()
+
+
 def test_a_changed_record_fails_the_checksum(tmp_path):
     play(tmp_path, 40)
     (part,) = list_parts(tmp_path / "learner-0/replay")

@@ -139,6 +139,18 @@ def test_stored_and_recorded_steps_get_goals_although_their_run_had_no_hindsight
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("wrappers", [[], ["ActionCost"]])
+def test_recorded_steps_with_other_rewards_get_a_notice(tmp_path, wrappers):
+    with make_goal_run(steps=100, wrappers=wrappers, hyper={"hindsight": False}, folder=tmp_path) as run:
+        run.train()
+        run.save()
+    options = {"spec": {"experience": [{"run": str(tmp_path)}]}, "hyper": {"dropStaleSteps": False}}
+    with Channel() as channel, make_goal_run(steps=40, **options) as run:
+        run.train()
+    assert sum("keep their own goals" in each.message for each in channel.pending) == len(wrappers)
+
+
+@pytest.mark.slow
 def test_a_minari_data_set_gets_goals(tmp_path, monkeypatch):
     import minari
 

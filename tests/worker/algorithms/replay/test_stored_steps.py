@@ -6,6 +6,7 @@ import torch
 
 from gala.formats.notices import Kind
 from gala.spec.learning import FIRST_STEPS
+from gala_worker.algorithms.replay.sac.rule import SacRule
 from gala_worker.system.notices import Channel
 from replay_runs import Tape, list_learners, make_run, take_minibatch
 
@@ -116,6 +117,43 @@ def test_a_minibatch_has_the_present_statistics_and_bootstraps_all_steps_but_ter
     assert after[batch.discounts > 0].tolist() == [each.after for each in logged if not each.terminated]
     factors = batch.rewards / torch.tensor([each.reward for each in logged])
     torch.testing.assert_close(factors, factors[:1].expand(256))
+
+
+def test_drawing_steps_changes_neither_the_policy_nor_the_buffer_and_gives_no_notice():
+    kwargs = {"bad_rewards": {"20": -1e6}}
+    with Channel() as channel, make_run("Aim", 128, hyper={"gradientStepsPerStep": 0.001}, kwargs=kwargs) as run:
+        run.train()
+        experience, vector = list_learners(run)[0].experience, run.average()
+        stored = experience.buffer.read(0, run.steps)
+        assert min(experience.draw(8, 8).rewards.min() for _ in range(50)) == -1e6
+        assert torch.equal(run.average(), vector)
+        np.testing.assert_equal(experience.buffer.steps, stored)
+    assert not channel.pending
+
+
+def test_a_time_limit_without_a_usable_last_observation_is_marked(monkeypatch):
+    def step(tape, action, step=Tape.step):
+        observation, reward, terminated, truncated, info = step(tape, action)
+        is_spoiled = truncated and tape.number % 2
+        return observation * np.float32(np.nan if is_spoiled else 1), reward, terminated, truncated, info
+
+    monkeypatch.setattr(Tape, "step", step)
+    with make_run("Tape", 200, hyper=FEW) as run:
+        run.train()
+        steps = list_learners(run)[0].experience.buffer.steps
+    logged = [Tape.log[each] for each in read_numbers(steps.observations)]
+    assert {each.after % 2 for each in logged if each.truncated} == {0, 1}
+    assert steps.has_next.tolist() == [not (it.terminated or (it.truncated and it.after % 2)) for it in logged]
+
+
+def test_a_rule_that_reads_terminal_observations_gets_them(monkeypatch):
+    monkeypatch.setattr(SacRule, "reads_terminal", True)
+    with make_run("Tape", 100, hyper=FEW) as run:
+        run.train()
+        steps = list_learners(run)[0].experience.buffer.steps
+    assert steps.terminated.any()
+    assert steps.has_next.all()
+    assert read_numbers(steps.next_observations) == [Tape.log[each].after for each in read_numbers(steps.observations)]
 
 
 def test_steps_with_rewards_that_are_not_finite_are_left_out_with_a_notice():

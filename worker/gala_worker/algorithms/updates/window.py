@@ -1,4 +1,4 @@
-"""The last steps of each of a learner's simulators, from which `rolling` draws its minibatches.
+"""The last steps of each of a learner's simulators, from which GALA-PPO draws its minibatches.
 
 Each simulator's window moves on by its own steps, at the points where it would in lockstep. Every position of it is a
 *view*: the steps to learn from, and the later ones whose rewards they are credited with. So the simulators' timing
