@@ -9,8 +9,9 @@ import pytest
 
 import gala
 from controlled_plants import Oven
-from corrected_run import make_run, record_training
+from corrected_run import evaluate_as_json, make_run, record_training
 from gala.spec import Controller
+from gala_worker import finalize
 from gala_worker.system.user_code.controller_hashes import describe_change, identify_controller
 
 FILES = {
@@ -36,7 +37,7 @@ class Plant:
         return RAIN * level
 
 
-def control(observation, env: Plant = None, bias=0):
+def control(observation, plant: Plant = None, bias=0):
     """Pump."""
     from mill_parts.late import offset
 
@@ -133,13 +134,17 @@ def test_other_kwargs_are_a_change(install):
     assert "its kwargs" in describe_change(record(), Controller(id="mill:control", kwargs={"bias": 1}))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("one_compute_thread")
-def test_loading_warns_only_of_another_controller(install, tmp_path):
+def test_loading_and_evaluating_warn_only_of_another_controller(install, tmp_path, capsys):
     install()
     (folder := tmp_path / "run").mkdir()
     record_training(make_run(folder, "mill:control"))
     install()
     gala.load(folder, env := Oven()).predict(np.float32([0.5]))
+    assert evaluate_as_json(folder, capsys)[0]["warnings"] == []
     install("GAIN = 1.0", "GAIN = 2.0")
     with pytest.warns(UserWarning, match=r"mill:control is not the one that the correction was trained on.*mill.GAIN"):
         gala.load(folder, env)
+    assert "mill.GAIN changed" in evaluate_as_json(folder, capsys)[1]
+    assert "mill.GAIN changed" in finalize.finalize(folder)["notices"][0]

@@ -8,7 +8,7 @@ import pytest
 
 import gala
 from controlled_plants import Oven
-from corrected_run import FlakyOven, Rig, make_run, make_stacked, record_training
+from corrected_run import FlakyOven, Rig, evaluate_as_json, make_run, make_stacked, record_training
 from gala_worker import export
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")
@@ -87,6 +87,13 @@ def test_a_model_without_a_record_acts_as_ever_and_says_so(tmp_path, is_resumed)
         record_training(run)
     with pytest.warns(UserWarning, match="does not record which readings"):
         assert gala.load(run.file, Oven()).predict([NAN])[0] != POWER
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("dead", "is_corrected"), [(1, True), (2, False)])
+def test_an_evaluation_with_a_dead_sensor_scores_the_same_actions(flaky, capsys, dead, is_corrected):
+    found, _ = evaluate_as_json(flaky.directory, capsys, f"--set=spec.evaluation.kwargs.dead=[{dead}]")
+    assert (found["returns"] != found["controller"]["returns"]) == is_corrected
 
 
 @pytest.mark.slow

@@ -1,7 +1,9 @@
 """A run whose correction does not pass the comparison has the controller itself as its model."""
 
+import itertools
 import json
 import shutil
+from unittest.mock import Mock
 
 import numpy as np
 import onnxruntime
@@ -10,12 +12,15 @@ import torch
 
 import gala
 from controlled_plants import Oven
-from corrected_run import make_run, record_training
+from corrected_run import evaluate_as_json, make_run, record_training
 from gala.formats import model_card
 from gala.support import atomic
 from gala_worker import export, finalize, players
 from gala_worker.checkpointing import model_file
 from gala_worker.checkpointing.model_file import load_pretrained
+from gala_worker.evaluation.models.loading import evaluation_seed
+from gala_worker.evaluation.scheduling.episode_list import Layout
+from gala_worker.training import checkpoint_manager
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("one_compute_thread")]
 
@@ -91,6 +96,17 @@ def test_an_onnx_model_is_the_controller_unless_the_correction_is_asked_for(tmp_
     assert (onnxruntime.InferenceSession("model.onnx").run(["action"], inputs)[0] > inputs["controller_action"]).all()
 
 
+def test_an_evaluation_plays_the_controller_unless_the_correction_is_asked_for(tmp_path, capsys):
+    make_biased(tmp_path, 0.3)
+    finalize.finalize(tmp_path)
+    for options in ((), ("--sampled",)):
+        found, warnings = evaluate_as_json(tmp_path, capsys, *options)
+        assert (found["isController"], found["returns"]) == (True, found["controller"]["returns"])
+        assert "is the controller itself, and --trained gives" in warnings
+    found, warnings = evaluate_as_json(tmp_path, capsys, "--trained")
+    assert (found["isController"], found["controller"]["verdict"], warnings) == (False, "worse", "")
+
+
 def test_the_controller_holds_until_an_extended_run_has_passed(tmp_path):
     run = make_biased(tmp_path, 0.3, totalSteps=2000)
     finalize.finalize(tmp_path)
@@ -134,3 +150,14 @@ def test_a_kill_after_any_write_leaves_a_whole_model_that_is_not_worse(tmp_path,
     assert ["fallback" in each for each in records] == [True] * (len(copies) - 2) + [bias > 0] * 2
     load_controller(copies[-3], "has not finished")
     assert "verdict" in json.loads((copies[-3] / "card.json").read_text())["controller"]
+
+
+@pytest.mark.parametrize("layout", [Layout(100, seeds_each=True), Layout(100, width=32, is_scene=True)])
+def test_the_best_model_is_chosen_on_other_episodes_than_those_of_the_verdict(tmp_path, monkeypatch, layout):
+    run = make_run(tmp_path, "proportional", environment={"simulators": 32})
+    monkeypatch.setattr(checkpoint_manager, "BackgroundEvaluator", periodic := Mock())
+    parts = {"algorithm": Mock(), "metrics": Mock(), "telemetry": Mock()}
+    checkpoint_manager.CheckpointManager(run.plan, 0, run.learner(0), flat=run.flat, **parts)
+    seeds = periodic.call_args.kwargs["seed"], evaluation_seed(run.plan)
+    chosen_on, judged_on = ({*itertools.chain(*layout.list_episodes(seed))} for seed in seeds)
+    assert chosen_on.isdisjoint(judged_on)

@@ -1,5 +1,6 @@
 """An ended run of a correction with random weights, and plants whose sensors can die."""
 
+import json
 from contextlib import closing
 
 import numpy as np
@@ -11,6 +12,7 @@ from controlled_plants import Oven
 from ended_run import Run
 from gala.plan import plan
 from gala.spec import parse
+from gala_worker import evaluate
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import make_simulators
 from gala_worker.observability.correction_record import begin_record
@@ -32,17 +34,18 @@ def make_stacked():
 
 
 class FlakyOven(Oven):
-    """Its second sensor has no reading in the first episode of the simulator 1, if that `drops` it."""
+    """Has three sensors, of which those in `dead` give NaN."""
 
     observation_space = spaces.Box(-1, 1, (3,))
 
-    def __init__(self, simulator_index=0, drops=True):
+    def __init__(self, dead=()):
         super().__init__()
-        self.left = 3 if drops and simulator_index == 1 else 0
+        self.dead = list(dead)
 
     def observe(self):
-        self.left -= 1
-        return np.float32([*super().observe(), np.nan if self.left == 0 else 0.5, self.np_random.random()])
+        readings = np.float32([*super().observe(), *self.np_random.random(2)])
+        readings[self.dead] = np.nan
+        return readings
 
 
 class MeteredOven(Oven):
@@ -84,3 +87,10 @@ def record_training(run, *observations, rank=0, steps=0, is_recorded=True):
         for each in observations:
             whole = {**(each if isinstance(each, dict) else {"observation": each}), "controller_action": [1000]}
             watch(simulators.observation_space, simulators.adapter.convert_input(whole)[0])
+
+
+def evaluate_as_json(folder, capsys, *options):
+    """Return the document of `gala evaluate --json`, and its warnings."""
+    assert evaluate.main([str(folder), "--json", "--episodes=6", "--seed=1", *options]) == 0
+    printed = capsys.readouterr()
+    return json.loads(printed.out), printed.err
