@@ -119,3 +119,15 @@ def test_entries_images_and_a_memory_are_guarded_in_both_forms(tmp_path, monkeyp
     for actions, state in (loaded, run_onnx(["action", "next_state"], **batch, **memory)):
         assert (actions != POWER).ravel().tolist() == state.any(1).tolist() == [True, True, False, False]
         assert np.isfinite(actions).all()
+
+
+@pytest.mark.slow
+def test_an_entry_that_only_the_critic_sees_does_not_count(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    run = make_run(tmp_path, plant="corrected_run:Rig", **STEADY | {"policy": {"critic": {"privileged": ["depth"]}}})
+    record_training(run)
+    lidar = np.float64([[1, 1, 1], [1, NAN, 1]])
+    batch = {"lidar": lidar, "depth": np.full((2, 24, 20, 2), NAN, np.float32)}
+    assert flag_corrected(gala.load(run.file, Rig()), batch) == [True, False]
+    assert export.main([".", "model.onnx"]) == 0
+    assert (run_onnx(["action"], lidar=lidar)[0] != POWER).ravel().tolist() == [True, False]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 import operator
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -23,7 +23,7 @@ from gala_worker.model.normalisation.observation_survey import MAX_MAGNITUDE, MA
 Readings = Mapping[str, Mapping[str, Sequence[int]]]
 """By entry and by kind, the positions of missing readings. Every entry that the actor sees is a key."""
 
-KINDS: Final = {
+KINDS: Final[Mapping[str, Callable[[Any], Any]]] = {
     "NaN": lambda values: values != values,
     "inf": lambda values: values >= MAX_READING,
     "-inf": lambda values: values <= -MAX_READING,
