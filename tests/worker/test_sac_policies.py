@@ -16,7 +16,7 @@ from gala.report.read import read_run
 from gala_worker import export
 from gala_worker.algorithms.replay.storage import store
 from gala_worker.algorithms.replay.storage.parts import read_part
-from gala_worker.evaluation.differences import compare_outputs
+from gala_worker.evaluation.checks.differences import compare_outputs
 from gala_worker.finalize import finalize
 from gala_worker.model.distributions import make_distribution
 from gala_worker.players import Player, open_plan

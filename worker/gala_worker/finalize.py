@@ -54,10 +54,10 @@ from gala_worker.environments import hash_order
 from gala_worker.evaluation.final.delivery import Delivery
 from gala_worker.evaluation.final.failure_cause import Evidence, do_actions_cause_failures
 from gala_worker.evaluation.final.scores import UNFINISHED, FinalScores
-from gala_worker.evaluation.isolation import has_independent_instances
 from gala_worker.evaluation.models.model_choice import average_models, choose_models
 from gala_worker.evaluation.results.progress import throttle
 from gala_worker.evaluation.results.result import EvaluationResult, Mode
+from gala_worker.evaluation.scheduling.isolation import has_independent_instances
 from gala_worker.gossip import history
 from gala_worker.model.flat import ModelDescription, Schema
 from gala_worker.observability import correction_record, servers

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import gymnasium
 import numpy as np
+from gymnasium.spaces import Box
 from gymnasium.vector import AutoresetMode, SyncVectorEnv
 
 
@@ -181,15 +182,18 @@ def hangs(observation):
 class Tank(gymnasium.Env):
     """Its `peak` is the rain plus the action, and 100 more in step 777. It earns the action, and prints."""
 
-    observation_space = gymnasium.spaces.Dict(rain=gymnasium.spaces.Box(0, 9, (2,)), step=gymnasium.spaces.Box(0, 1e4))
     action_space = gymnasium.spaces.Discrete(2, start=3)
 
-    def __init__(self, rain=1.0, length=5):
+    def __init__(self, rain=1.0, length=5, sensors=2):
+        self.observation_space = gymnasium.spaces.Dict(rain=Box(0, 9, (sensors,)), step=Box(0, 1e4))
         self.rain, self.length = rain, length
         print("a tank")  # noqa: T201
 
     def observe(self):
-        return {"rain": np.float32([self.inflow, 0]), "step": np.float32([self.steps])}
+        return {
+            "rain": np.full(self.observation_space["rain"].shape, self.inflow, np.float32),
+            "step": np.float32([self.steps]),
+        }
 
     def reset(self, *, seed=None, options=None):
         super().reset(seed=seed)

@@ -4,7 +4,7 @@ import pytest
 
 from gala.plan import EVALUATION_INDICES
 from gala.spec import RunSpec
-from gala_worker.evaluation.choice import Traits, choose_evaluation
+from gala_worker.evaluation.scheduling.choice import Traits, choose_evaluation
 
 NONE, TRAINING = range(0), range(8)
 SERIAL, VECTOR = (NONE, 1, 0, False), (NONE, 10, 0, False)

@@ -15,9 +15,9 @@ from gala.formats import worker_status
 from gala.formats.notices import read_notices
 from gala_worker import evaluate, finalize
 from gala_worker.checkpointing import model_file
-from gala_worker.evaluation import choice, episodes, process
+from gala_worker.evaluation import episodes, process
 from gala_worker.evaluation.models.loading import MIN_ENDLESS_STEPS, Player, evaluation_seed
-from gala_worker.evaluation.scheduling import scheduler
+from gala_worker.evaluation.scheduling import choice, scheduler
 from gala_worker.learner.worker import Worker
 from waiting import eventually
 from worker_harness import STEPS_PER_UPDATE, WorkerHarness, over_after

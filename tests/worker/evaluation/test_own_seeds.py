@@ -14,7 +14,7 @@ from gala import names
 from gala_worker import evaluate
 from gala_worker.evaluation.evaluators import make_evaluator
 from gala_worker.evaluation.process import EvaluationProcess, can_fork
-from gala_worker.evaluation.scheduling.scheduler import Context
+from gala_worker.evaluation.scheduling.scheduler import EvaluationContext
 from gala_worker.finalize import finalize
 from gala_worker.system.user_code.seeding import seed_global_rngs
 
@@ -32,7 +32,7 @@ def describe(name, simulators=3, processes=None, learners=2, evaluation=None, **
 
 
 def play(spec, **context):
-    with make_evaluator(spec, 6, context=Context(**context)) as player:
+    with make_evaluator(spec, 6, context=EvaluationContext(**context)) as player:
         return player.evaluate(mode="greedy", seed=100)
 
 

@@ -12,7 +12,7 @@ from gala_worker.evaluation import episodes
 from gala_worker.evaluation.evaluators import make_evaluator
 from gala_worker.evaluation.results.outcomes import EvaluationFailed
 from gala_worker.evaluation.scheduling import scheduler
-from gala_worker.evaluation.scheduling.scheduler import Context
+from gala_worker.evaluation.scheduling.scheduler import EvaluationContext
 
 pytestmark = pytest.mark.slow
 
@@ -76,7 +76,7 @@ def test_tasks_whose_servers_are_gone_are_named_and_waited_for_once(
     spec = describe("Tracks", processes, folder=str(tmp_path))
     for task in (0, 4):
         (tmp_path / f"{fault}-{task}").write_text("always")
-    with make_evaluator(spec, 6, context=Context(is_periodic, waits_for_servers=True)) as player:
+    with make_evaluator(spec, 6, context=EvaluationContext(is_periodic, waits_for_servers=True)) as player:
         with pytest.raises(EvaluationFailed, match="dense_simulator_index 0, 4;"):
             player.evaluate(mode="sampled", seed=7)
         monkeypatch.setattr(scheduler.readiness, "pause", lambda *_: pytest.fail("it waits again"))
@@ -96,13 +96,13 @@ def test_late_servers_play_their_own_episodes(tmp_path, processes, late):
     expected = score(describe("Tracks", None, folder=str(tmp_path)), 6)
     for task in late:
         (tmp_path / f"late-{task}").write_text("always")
-    context = Context(on_wait=start_servers, waits_for_servers=True)
+    context = EvaluationContext(on_wait=start_servers, waits_for_servers=True)
     assert score(describe("Tracks", processes, folder=str(tmp_path)), 6, context=context) == expected
 
 
 def test_without_any_server_there_is_an_error_and_a_wait_can_be_stopped(tmp_path):
     spec, stop = describe("Tracks", folder=str(tmp_path)), threading.Event()
-    with make_evaluator(spec, 6, context=Context(on_wait=lambda awaited: awaited and stop.set())) as player:
+    with make_evaluator(spec, 6, context=EvaluationContext(on_wait=lambda awaited: awaited and stop.set())) as player:
         for task in range(6):
             (tmp_path / f"late-{task}").write_text("always")
         with pytest.raises(episodes.EvaluationInterrupted):
@@ -129,7 +129,11 @@ def test_a_failed_episode_is_played_again_and_a_simulator_that_cannot_start_is_d
 
 @pytest.mark.parametrize("processes", [None, 3])
 def test_periodic_evaluations_keep_to_the_servers_after_the_trainings(tmp_path, processes):
-    score(describe("Tracks", processes, {"servers": 2}, folder=str(tmp_path)), 2, context=Context(is_periodic=True))
+    score(
+        describe("Tracks", processes, {"servers": 2}, folder=str(tmp_path)),
+        2,
+        context=EvaluationContext(is_periodic=True),
+    )
     assert list_tracks(tmp_path) == [6, 7]
 
 

@@ -1,7 +1,9 @@
 """`gala evaluate` and `gala.evaluate` under other settings, on new seeds, and as a gate."""
 
+import dataclasses
 import json
 import re
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +12,9 @@ import pytest
 
 import gala
 from compared_run import end_run
+from gala.local.admission import admit
+from gala.run_folder.rundir import RunDirectory
+from gala.spec import load
 from gala_worker import evaluate, finalize
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("one_compute_thread")]
@@ -72,6 +77,21 @@ def test_a_setting_without_effect_is_refused(play):
         ("--set=rain",): "write path=value",
     }.items():
         assert words in play(*options, code=2)
+
+
+@pytest.mark.parametrize("section", ["evaluation", "environment"])
+def test_gala_run_names_the_command_for_other_kwargs(run, play, section):
+    directory = RunDirectory(Path(run))
+    directory.write_record(dataclasses.replace(directory.read_record(), state="finished"))
+    changed = load(directory.spec_file, [f"spec.{section}.kwargs.rain=8"])
+    with pytest.raises(gala.GalaError, match="use gala evaluate ") as refusal:
+        admit(directory, changed, force=False, grace_seconds=0.0)
+    folder, *options = shlex.split(str(refusal.value).partition("use gala evaluate ")[2])
+    assert (folder, play("--json", *options)["settings"]) == (run, ["spec.evaluation.kwargs.rain=8"])
+
+
+def test_kwargs_that_change_the_spaces_are_refused(play):
+    assert "same spaces" in play("--set=spec.evaluation.kwargs.sensors=3", code=2)
 
 
 @pytest.mark.processes

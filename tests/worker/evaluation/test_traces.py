@@ -41,7 +41,7 @@ def test_the_traces_are_those_of_the_verdicts_episodes(tmp_path, name, options):
             assert trace["steps"] == trace["observations"]["step"] == trace["info"]["wear"] == [0, 1, 2, 3, 4]
             assert trace["actions"] == {"0": [action] * 5}
             rain = trace["return"] / 5 / action
-            assert trace["observations"]["rain[0]"] == pytest.approx([rain] * 5, abs=1e-5)
+            assert trace["observations"]["rain[1]"] == pytest.approx([rain] * 5, abs=1e-5)
             assert trace["info"]["peak"] == pytest.approx([rain + action] * 5, abs=1e-5)
             assert score["infoByEpisode"]["max(peak)"][index] == pytest.approx(rain + action, abs=1e-5)
 

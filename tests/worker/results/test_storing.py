@@ -16,6 +16,7 @@ from ended_run import write_learner
 from finished_learners import QUICK, finished_run
 from gala import storage
 from gala.errors import SupersededError
+from gala.formats import traces
 from gala.formats.model_card import hash_model
 from gala.spec import Storage
 from gala_worker.checkpointing import model_file
@@ -208,6 +209,18 @@ def test_a_pod_that_dies_of_the_report_has_stored_the_result_and_the_next_writes
     results = ResultsStatus(run.plan)
     assert pipeline.make_result(run.directory.with_name("replacement"), run.plan, results, QUICK)
     assert (results.status()["sha256"], len(attempts)) == (stored, 1)
+
+
+def test_the_traces_are_stored_and_reach_a_replacement(run, monkeypatch):
+    monkeypatch.setattr(storing, "write_report", print)
+    for learner in run.learners:
+        learner.hold()
+    (run.directory / "final").mkdir(parents=True, exist_ok=True)
+    card = {traces.SHA256: traces.write_traces(run.directory, episodes := [{"role": "worst"}])}
+    for folder in (run.directory, run.directory.with_name("replacement")):
+        assert pipeline.make_result(folder, run.plan, ResultsStatus(run.plan), QUICK)
+    with storage.copy_for_report(run.store.uri) as copy:
+        assert traces.read_traces(copy, card) == traces.read_traces(folder, card) == episodes
 
 
 def test_a_hosting_learner_reports_a_refusal_as_a_failure(run, monkeypatch):

@@ -24,12 +24,12 @@ from gala.errors import GalaError, RunError, describe_exception
 from gala.spec import RunSpec
 from gala_worker.environments.creation import connections
 from gala_worker.environments.creation.registry import list_indices
-from gala_worker.evaluation.choice import Traits, choose_evaluation
 from gala_worker.evaluation.episodes import EvaluationInterrupted
 from gala_worker.evaluation.evaluators import CPU, Evaluator, evaluation_modes, make_evaluator
 from gala_worker.evaluation.process import EvaluationProcess
 from gala_worker.evaluation.results.outcomes import EvaluationFailed
 from gala_worker.evaluation.results.result import EvaluationResult
+from gala_worker.evaluation.scheduling.choice import Traits, choose_evaluation
 from gala_worker.model.flat import Schema
 from gala_worker.system.notices import notify
 from gala_worker.system.user_code.seeding import disable_global_seeding

@@ -22,7 +22,7 @@ from rich.console import Console
 from rich.table import Table
 
 from gala import names, scores
-from gala.errors import MAX_SHOWN_VALUE, RunError, UsageError, translate_read_errors
+from gala.errors import MAX_SHOWN_VALUE, CheckpointError, RunError, UsageError, translate_read_errors
 from gala.formats import simulator_restarts, worker_status
 from gala.run_folder.summaries import describe_judgement, format_evaluation
 from gala.support import safe_json
@@ -89,11 +89,11 @@ def _evaluate(options: argparse.Namespace) -> None:
     with exit_on_ctrl_c():
         from gala_worker.environments.creation.registry import with_simulator_seed
         from gala_worker.evaluation import video
-        from gala_worker.evaluation.choice import takes_simulator_seed
         from gala_worker.evaluation.evaluators import Player, make_standalone_evaluator
         from gala_worker.evaluation.final.controller import compare
         from gala_worker.evaluation.models import loading
-        from gala_worker.evaluation.scheduling.scheduler import Context
+        from gala_worker.evaluation.scheduling.choice import takes_simulator_seed
+        from gala_worker.evaluation.scheduling.scheduler import EvaluationContext
         from gala_worker.evaluation.scheduling.slots import derive_seed
         from gala_worker.observability.correction_record import list_warnings
     if options.video is not None:
@@ -101,14 +101,14 @@ def _evaluate(options: argparse.Namespace) -> None:
         options.video = options.video.absolute()  # an environment may change the working directory
     mode: Mode = "sampled" if options.sampled else "greedy"
     run_dir = _find_run_dir(options.run).absolute()
-    plan = _apply_options(loading.open_plan(run_dir), options)
+    plan = _apply_options(stored := loading.open_plan(run_dir), options)
     loading.enter_code_folder()
     spec, final_seed = plan.spec, loading.evaluation_seed(plan)
     episodes, seed = options.episodes or spec.evaluation.episodes, options.seed
     if seed is None:
         seed = final_seed if options.replay or spec.trainer else secrets.randbelow(NEW_SEEDS)
     creation_seed = None if seed == final_seed else derive_seed(seed, 0)
-    context = Context(on_wait=functools.cache(_print_wait), creation_seed=creation_seed)
+    context = EvaluationContext(on_wait=functools.cache(_print_wait), creation_seed=creation_seed)
     endless_steps = loading.find_endless_steps(run_dir, plan)
     printed: dict[str, Any] = {}
     with (
@@ -116,7 +116,12 @@ def _evaluate(options: argparse.Namespace) -> None:
         make_standalone_evaluator(spec, episodes, endless_steps=endless_steps, context=context) as evaluator,
     ):
         load = loading.load_best if options.best else functools.partial(loading.load_newest, trained=options.trained)
-        source = load(evaluator, run_dir, plan)
+        try:
+            source = load(evaluator, run_dir, plan)
+        except CheckpointError as error:
+            if spec.evaluation_environment.kwargs == stored.spec.evaluation_environment.kwargs:
+                raise
+            raise UsageError(f"--set: the kwargs must give the same spaces as in the training: {error}") from error
         results = _play(evaluator, spec, mode, seed)
         result = _check_score(results["model"], run_dir, plan)
         judged = compare(spec, result, results.get("controller")) if spec.trainer is None else {}
@@ -163,21 +168,21 @@ def _play(evaluator: Evaluator, spec: RunSpec, mode: Mode, seed: int) -> Results
     """Return the results of the model and of its controller, if any. After Ctrl-C, print the model's so far."""
     from gala_worker.evaluation.evaluators import Player
     from gala_worker.evaluation.final.pairing import OnEpisode, play_pairs
-    from gala_worker.evaluation.match import Listener
+    from gala_worker.evaluation.match import MatchListener
     from gala_worker.evaluation.results.result import EndedEpisodes
-    from gala_worker.evaluation.scheduling.episode_list import Request
+    from gala_worker.evaluation.scheduling.episode_list import PlayRequest
 
     so_far, layout = EndedEpisodes(spec.environment.id, mode), evaluator.layout
     with Console(stderr=True).status("evaluating") as status:  # shown on terminals only
         show = throttle(PROGRESS_SECONDS, lambda progress: status.update(progress.description))
 
-        def play(request: Request, on_episode: OnEpisode) -> Results:
-            return evaluator.play(request, Listener(None, show, on_episode))
+        def play(request: PlayRequest, on_episode: OnEpisode) -> Results:
+            return evaluator.play(request, MatchListener(None, show, on_episode))
 
         try:
             if spec.environment.controller is not None and isinstance(evaluator, Player):
                 return play_pairs(play, evaluator.restart, layout, mode=mode, seed=seed, on_episode=so_far.add)
-            return play(Request(layout.list_episodes(seed), mode=mode), so_far.add)
+            return play(PlayRequest(layout.list_episodes(seed), mode=mode), so_far.add)
         except KeyboardInterrupt:
             if model := so_far.summarise().get("model"):
                 sys.stderr.write(f"interrupted; the partial score is: {format_evaluation(model.document())}\n")

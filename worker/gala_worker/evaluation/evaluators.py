@@ -25,7 +25,6 @@ from gala.spec import RunSpec
 from gala_worker.environments import Simulators
 from gala_worker.evaluation.checks.batch_dependence import BatchCheck
 from gala_worker.evaluation.checks.blindness import BlindnessCheck
-from gala_worker.evaluation.choice import Traits, choose_evaluation, takes_simulator_seed
 from gala_worker.evaluation.episodes import (
     MAX_EPISODE_STEPS,
     EvaluationInterrupted,
@@ -33,22 +32,23 @@ from gala_worker.evaluation.episodes import (
     evaluate,
     make_evaluation_policy,
 )
-from gala_worker.evaluation.match import Listener, Match, Venue
+from gala_worker.evaluation.match import Match, MatchListener, Venue
 from gala_worker.evaluation.results.outcomes import (
     MODEL,
     Outcome,
 )
 from gala_worker.evaluation.results.progress import EvaluationProgress, ProgressCallback
 from gala_worker.evaluation.results.result import EvaluationResult, Mode, Results
-from gala_worker.evaluation.scheduling.episode_list import Layout, Request
-from gala_worker.evaluation.scheduling.scheduler import Context, Scheduler
+from gala_worker.evaluation.scheduling.choice import Traits, choose_evaluation, takes_simulator_seed
+from gala_worker.evaluation.scheduling.episode_list import EpisodeLayout, PlayRequest
+from gala_worker.evaluation.scheduling.scheduler import EvaluationContext, Scheduler
 from gala_worker.evaluation.scheduling.slots import LocalSlot, is_batched, make_remote_slots
 from gala_worker.model.flat import FlatState, Schema
 from gala_worker.system.hardware.device import choose_device, configure_torch
 from gala_worker.trainer import FIELD, Task, iter_floats, make_trainer
 
 CPU: Final = torch.device("cpu")
-DEFAULT_CONTEXT: Final = Context()
+DEFAULT_CONTEXT: Final = EvaluationContext()
 
 
 class Evaluator(ABC):
@@ -56,7 +56,7 @@ class Evaluator(ABC):
 
     modes: ClassVar[tuple[Mode, ...]] = ("greedy", "sampled")
     """The evaluation modes that it supports."""
-    layout = Layout(1)
+    layout = EpisodeLayout(1)
 
     def __init__(self, flat: FlatState) -> None:
         self._flat = flat
@@ -96,10 +96,12 @@ class Evaluator(ABC):
         self, *, mode: Mode, seed: int, stop: threading.Event | None = None, on_progress: ProgressCallback | None = None
     ) -> EvaluationResult:
         """Score the loaded parameters on the episodes that follow from `seed`. Raises as `play` does."""
-        return self.play(Request(self.layout.list_episodes(seed), mode=mode), Listener(stop, on_progress))[MODEL]
+        return self.play(PlayRequest(self.layout.list_episodes(seed), mode=mode), MatchListener(stop, on_progress))[
+            MODEL
+        ]
 
     @abstractmethod
-    def play(self, request: Request, listener: Listener, earlier: Sequence[Outcome] = ()) -> Results:
+    def play(self, request: PlayRequest, listener: MatchListener, earlier: Sequence[Outcome] = ()) -> Results:
         """Let the request's players play its episodes. See `Match.play`, also for the errors."""
 
     @abstractmethod
@@ -117,7 +119,7 @@ class Player(Evaluator):
         *,
         endless_steps: int | None = None,
         opens_scene: bool = False,
-        context: Context = DEFAULT_CONTEXT,
+        context: EvaluationContext = DEFAULT_CONTEXT,
     ) -> None:
         """Create the policy and the simulators for evaluations of `episodes` episodes.
 
@@ -150,7 +152,7 @@ class Player(Evaluator):
             width = self._local.scene_size if is_scene else 1 if tasks else choice.vector_size
             seeds_each = environment.controller is not None and not is_scene
             recreates = seeds_each and takes_simulator_seed(environment)
-            self.layout = Layout(episodes, tasks, width, is_scene, seeds_each, recreates)
+            self.layout = EpisodeLayout(episodes, tasks, width, is_scene, seeds_each, recreates)
             self._has_batches = width > 1 or getattr(simulators, "num_agents", 1) > 1
             if spec.supervision and spec.environment.num_processes and not self._has_batches:
                 scheduler.penalty = spec.supervision.failure_penalty
@@ -178,7 +180,7 @@ class Player(Evaluator):
         """One simulator for each episode, up to `MAX_PARALLEL_EPISODES`, for the caller to step. Made on first use."""
         return self._local.open(None, count_simulators(self.layout.episodes))
 
-    def play(self, request: Request, listener: Listener, earlier: Sequence[Outcome] = ()) -> Results:
+    def play(self, request: PlayRequest, listener: MatchListener, earlier: Sequence[Outcome] = ()) -> Results:
         began, check = time.monotonic(), self._batch_check
         outcomes = Match(self._venue, request, listener).play(earlier)
         if check is not None:
@@ -225,7 +227,7 @@ class TrainerEvaluator(Evaluator):
         self._trainer.model.eval()
         super().__init__(flat)
 
-    def play(self, request: Request, listener: Listener, earlier: Sequence[Outcome] = ()) -> Results:
+    def play(self, request: PlayRequest, listener: MatchListener, earlier: Sequence[Outcome] = ()) -> Results:
         stop, on_progress, returns = listener.stop, listener.on_progress, list[float]()
         with torch.no_grad():
             for score in iter_floats("a score of evaluate()", self._trainer.evaluate()):
@@ -255,7 +257,7 @@ def make_evaluator(
     *,
     device: torch.device = CPU,
     endless_steps: int | None = None,
-    context: Context = DEFAULT_CONTEXT,
+    context: EvaluationContext = DEFAULT_CONTEXT,
 ) -> Evaluator:
     """Create the evaluator for a run, with `episodes` episodes for each evaluation.
 
@@ -276,7 +278,7 @@ def make_standalone_evaluator(
     *,
     device: torch.device | None = None,
     endless_steps: int | None = None,
-    context: Context = DEFAULT_CONTEXT,
+    context: EvaluationContext = DEFAULT_CONTEXT,
 ) -> Evaluator:
     """Create an evaluator for a process that only evaluates, and configure torch for that.
 

@@ -36,7 +36,7 @@ from gala_worker.evaluation.results.outcomes import (
     require_tasks,
 )
 from gala_worker.evaluation.results.progress import EvaluationProgress, ProgressCallback
-from gala_worker.evaluation.scheduling.episode_list import Layout, Request
+from gala_worker.evaluation.scheduling.episode_list import EpisodeLayout, PlayRequest
 from gala_worker.evaluation.scheduling.retries import MAX_FAILURES_IN_A_ROW
 from gala_worker.evaluation.scheduling.scheduler import Job, Scheduler
 from gala_worker.evaluation.scheduling.slots import LocalSlot, Slot
@@ -48,7 +48,7 @@ TRACED_STEPS: Final = 60_000
 MIN_POINTS: Final = 10
 
 
-class Listener(NamedTuple):
+class MatchListener(NamedTuple):
     """The caller's side of a running evaluation."""
 
     stop: threading.Event | None = None
@@ -62,7 +62,7 @@ class Listener(NamedTuple):
 class Venue(NamedTuple):
     """The simulators in which matches are played."""
 
-    layout: Layout
+    layout: EpisodeLayout
     scheduler: Scheduler
     local: LocalSlot
     evaluate: Callable[..., object]
@@ -78,7 +78,7 @@ class _Endless(EvaluationInterrupted):
 class Match:
     """One request, while it is played."""
 
-    def __init__(self, venue: Venue, request: Request, listener: Listener) -> None:
+    def __init__(self, venue: Venue, request: PlayRequest, listener: MatchListener) -> None:
         self._venue, self._layout, self._request, self._listener = venue, venue.layout, request, listener
         self._jobs = [Job(index, planned, request.players) for index, planned in enumerate(request.episodes)]
         sizes = [len(job.planned) for job in self._jobs]

@@ -2,7 +2,7 @@
 
     caller                                              child
     start()                                             make the evaluator
-                <-- Schema and Layout | EvaluationFailed --
+                <-- Schema and EpisodeLayout | EvaluationFailed --
     play()      -- parameters, request, outcomes -->    load the parameters and play
                 <-- EvaluationProgress, Attempt, PlayedEpisode, FailedEpisode, _Ended ... --
                 <-- Results | EvaluationFailed --
@@ -33,7 +33,7 @@ from gala.spec import RunSpec
 from gala_worker.environments.creation.readiness import allow_waiting
 from gala_worker.evaluation.episodes import EvaluationInterrupted
 from gala_worker.evaluation.evaluators import Evaluator, Player, make_standalone_evaluator
-from gala_worker.evaluation.match import Listener
+from gala_worker.evaluation.match import MatchListener
 from gala_worker.evaluation.results.outcomes import (
     CONTROLLER,
     MODEL,
@@ -49,9 +49,9 @@ from gala_worker.evaluation.results.outcomes import (
 )
 from gala_worker.evaluation.results.progress import EvaluationProgress, ProgressCallback, throttle
 from gala_worker.evaluation.results.result import EvaluationResult, Mode, Results
-from gala_worker.evaluation.scheduling.episode_list import Layout, Request
+from gala_worker.evaluation.scheduling.episode_list import EpisodeLayout, PlayRequest
 from gala_worker.evaluation.scheduling.retries import Failure, Streak, choose_retry
-from gala_worker.evaluation.scheduling.scheduler import Context, Scheduler
+from gala_worker.evaluation.scheduling.scheduler import EvaluationContext, Scheduler
 from gala_worker.evaluation.scheduling.slots import find_start_seconds
 from gala_worker.model.flat import Schema
 from gala_worker.model.guard import Guard
@@ -112,9 +112,10 @@ class EvaluationProcess:
             endless_steps: see `Player`.
             fork: fork the caller, which must have used neither gRPC, CUDA nor several compute threads.
             directory: the working directory of a child that is not forked; by default the caller's.
-            is_periodic: see `Context`. Unless it has `spec.evaluation.servers`, it then waits for no server, since one
-                that training occupies may refuse a second client. A custom trainer may then take any time for a score.
-            creation_seed: see `Context`.
+            is_periodic: see `EvaluationContext`. Unless it has `spec.evaluation.servers`, it then waits for no server,
+                since one that training occupies may refuse a second client. A custom trainer may then take any time for
+                a score.
+            creation_seed: see `EvaluationContext`.
         """
         self._spec, self._timeout_seconds = spec, math.inf if is_periodic and spec.trainer else HUNG_SECONDS
         serve = partial(
@@ -132,11 +133,11 @@ class EvaluationProcess:
         """The schema of the child's model; None until the child has made its evaluator."""
         self.guard: Guard | None = None
         """That of the parameters in later calls."""
-        self.layout = Layout(1)
+        self.layout = EpisodeLayout(1)
         """That of the child's evaluator, after `start`."""
 
     def start(self, stop: threading.Event | None = None, earlier: Sequence[Outcome] = ()) -> Schema:
-        """Start the child unless it is running, and return the schema of its model. See `Context` for `earlier`.
+        """Start the child unless it is running, and return the schema of its model.
 
         Raises:
             EvaluationFailed: the environment or the trainer cannot be made.
@@ -168,10 +169,10 @@ class EvaluationProcess:
     ) -> EvaluationResult:
         """Score `parameters` on the episodes that follow from `seed`. Raises as `play` does."""
         self.start(stop)
-        request = Request(self.layout.list_episodes(seed), mode=mode)
-        return self.play(parameters, request, Listener(stop, on_progress, on_episode))[MODEL]
+        request = PlayRequest(self.layout.list_episodes(seed), mode=mode)
+        return self.play(parameters, request, MatchListener(stop, on_progress, on_episode))[MODEL]
 
-    def play(self, parameters: Parameters, request: Request, listener: Listener) -> Results:
+    def play(self, parameters: Parameters, request: PlayRequest, listener: MatchListener) -> Results:
         """Call `Evaluator.play`. An episode that kills the child counts as failed, and a new child plays the rest.
 
         Raises:
@@ -271,7 +272,7 @@ def _serve(
         if waits and spec.trainer is not None:  # it has no scheduler
             stack.enter_context(allow_waiting(find_start_seconds(spec), on_wait))
         with _send_errors():
-            context = Context(is_periodic, on_wait, waits, earlier, seed)
+            context = EvaluationContext(is_periodic, on_wait, waits, earlier, seed)
             evaluator = make_standalone_evaluator(spec, spec.evaluation.episodes, context=context, **options)
             send_to_parent((stack.enter_context(evaluator).schema, evaluator.layout))
             while True:
@@ -279,7 +280,7 @@ def _serve(
 
 
 def _answer(
-    evaluator: Evaluator, parameters: Parameters, guard: Guard | None, request: Request, earlier: list[Outcome]
+    evaluator: Evaluator, parameters: Parameters, guard: Guard | None, request: PlayRequest, earlier: list[Outcome]
 ) -> None:
     with _send_errors():
         if isinstance(parameters, Tensor):
@@ -290,7 +291,9 @@ def _answer(
             evaluator.load(parameters)
         if isinstance(evaluator, Player):
             evaluator.policy.set_guard(guard)
-        listener = Listener(None, _thin_out(send_to_parent), lambda each: send_to_parent(_Ended(each)), send_to_parent)
+        listener = MatchListener(
+            None, _thin_out(send_to_parent), lambda each: send_to_parent(_Ended(each)), send_to_parent
+        )
         send_to_parent(evaluator.play(request, listener, earlier))
 
 

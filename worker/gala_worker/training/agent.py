@@ -37,7 +37,7 @@ from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.environments.vector import VectorSimulators
-from gala_worker.evaluation.isolation import has_independent_instances
+from gala_worker.evaluation.scheduling.isolation import has_independent_instances
 from gala_worker.model import ActorCritic
 from gala_worker.model.actor import read_tensors
 from gala_worker.model.flat import FlatState

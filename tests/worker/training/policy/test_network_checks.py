@@ -11,7 +11,7 @@ from gala.errors import SimulatorError
 from gala.formats.notices import Kind
 from gala.processes.restarts import REFUSAL
 from gala.spec import Policy
-from gala_worker.evaluation.differences import compare_outputs
+from gala_worker.evaluation.checks.differences import compare_outputs
 from gala_worker.model import make_policy
 from gala_worker.model.distributions import MASKED_LOGIT, make_distribution
 from gala_worker.model.flat import FlatState

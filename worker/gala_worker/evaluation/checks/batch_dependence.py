@@ -11,7 +11,7 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from gala_worker.evaluation.differences import MAX_RELATIVE_ERROR, compare_outputs
+from gala_worker.evaluation.checks.differences import MAX_RELATIVE_ERROR, compare_outputs
 from gala_worker.evaluation.results.outcomes import describe_error
 from gala_worker.model import ActorCritic
 from gala_worker.model.cache.rollout import ActOutput

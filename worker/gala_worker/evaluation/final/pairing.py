@@ -14,7 +14,7 @@ from typing import Final
 from gala_worker.evaluation.episodes import EvaluationInterrupted
 from gala_worker.evaluation.results.outcomes import CONTROLLER, MODEL, EvaluationFailed, PlayedEpisode
 from gala_worker.evaluation.results.result import EvaluationResult, Mode, Results
-from gala_worker.evaluation.scheduling.episode_list import Layout, Request
+from gala_worker.evaluation.scheduling.episode_list import EpisodeLayout, PlayRequest
 
 OnEpisode = Callable[[PlayedEpisode], object]
 
@@ -23,16 +23,16 @@ MIN_REPEATED_SHARE: Final = 1 / 3
 
 
 def play_pairs(
-    play: Callable[[Request, OnEpisode], Results],
+    play: Callable[[PlayRequest, OnEpisode], Results],
     restart: Callable[[], None],
-    layout: Layout,
+    layout: EpisodeLayout,
     *,
     mode: Mode,
     seed: int,
     on_episode: OnEpisode,
 ) -> Results:
     """Return both players' results. After `restart`, `play` must use new simulators. Raises: as `play` does."""
-    request, ended = Request(layout.list_episodes(seed), (MODEL, CONTROLLER), mode, True), list[PlayedEpisode]()
+    request, ended = PlayRequest(layout.list_episodes(seed), (MODEL, CONTROLLER), mode, True), list[PlayedEpisode]()
 
     def keep(episode: PlayedEpisode) -> None:
         ended.append(episode)
@@ -44,7 +44,7 @@ def play_pairs(
     first = next(each for each in ended if each.job == 0)
 
     def replay_first() -> list[tuple[int | None, float, int]]:
-        results = play(Request([[first.id]], (first.player,), mode), lambda episode: None)
+        results = play(PlayRequest([[first.id]], (first.player,), mode), lambda episode: None)
         return [*map(_identify, results[first.player].played)]
 
     def require_first(episode: PlayedEpisode) -> None:

@@ -23,13 +23,13 @@ from gala_worker.evaluation.evaluators import evaluation_modes
 from gala_worker.evaluation.final import agreement, controller, verdict
 from gala_worker.evaluation.final.pairing import OnEpisode, play_pairs
 from gala_worker.evaluation.final.traces import select_traces
-from gala_worker.evaluation.match import Listener
+from gala_worker.evaluation.match import MatchListener
 from gala_worker.evaluation.models.loading import evaluation_seed, find_endless_steps
 from gala_worker.evaluation.process import EvaluationHung, EvaluationProcess, can_fork
 from gala_worker.evaluation.results.outcomes import CONTROLLER, MODEL, EvaluationFailed, PlayedEpisode
 from gala_worker.evaluation.results.progress import EvaluationProgress, throttle
 from gala_worker.evaluation.results.result import EndedEpisodes, EvaluationResult, Mode, Results
-from gala_worker.evaluation.scheduling.episode_list import Request
+from gala_worker.evaluation.scheduling.episode_list import PlayRequest
 from gala_worker.observability import servers
 from gala_worker.observability.correction_record import make_guard
 
@@ -139,8 +139,8 @@ class FinalScores:
                 self._save_partial(so_far.summarise(), planned)
                 due = time.monotonic() + SAVE_SECONDS
 
-        def play(request: Request, on_episode: OnEpisode) -> Results:
-            return process.play(model.tensors, request, Listener(None, show, on_episode))
+        def play(request: PlayRequest, on_episode: OnEpisode) -> Results:
+            return process.play(model.tensors, request, MatchListener(None, show, on_episode))
 
         results: Results
         try:

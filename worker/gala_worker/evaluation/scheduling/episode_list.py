@@ -15,7 +15,7 @@ EpisodeList = Sequence[Sequence[EpisodeId]]
 """The episodes of each job. One simulator or scene plays those of a job, in this order."""
 
 
-class Request(NamedTuple):
+class PlayRequest(NamedTuple):
     """The episodes that each of some players is to play."""
 
     episodes: EpisodeList
@@ -25,7 +25,7 @@ class Request(NamedTuple):
     """Whether to fill `PlayedEpisode.trace`. It needs a run with a controller."""
 
 
-class Layout(NamedTuple):
+class EpisodeLayout(NamedTuple):
     """The way in which an evaluator divides its episodes among simulators."""
 
     episodes: int

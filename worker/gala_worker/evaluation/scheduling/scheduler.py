@@ -51,7 +51,7 @@ ABSENT_SECONDS: Final = 60.0
 """The default wait for servers that have never answered, once others have."""
 
 
-class Context(NamedTuple):
+class EvaluationContext(NamedTuple):
     """The settings that depend on who asks for an evaluation."""
 
     is_periodic: bool = False
@@ -130,7 +130,7 @@ class _SlotState:
 class Scheduler:
     """Plays jobs in slots, with a thread for each. A lock lets one run only while the others wait for a process."""
 
-    def __init__(self, spec: RunSpec, slots: Sequence[Slot], context: Context) -> None:
+    def __init__(self, spec: RunSpec, slots: Sequence[Slot], context: EvaluationContext) -> None:
         self._spec, self._slots, self._context = spec, slots, context
         self.penalty: float | None = None
         """`spec.supervision.failurePenalty`, where it applies."""

@@ -26,7 +26,7 @@ from gala.errors import SimulatorError, describe_exception
 from gala.formats.notices import Kind
 from gala.processes.restarts import REFUSAL
 from gala_worker.algorithms.base import UpdateResult
-from gala_worker.evaluation.differences import compare_outputs
+from gala_worker.evaluation.checks.differences import compare_outputs
 from gala_worker.model import ActorCritic
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Consumer

@@ -22,7 +22,7 @@ from gala.spec.environment import MAX_DEFAULT_PROCESSES
 from gala_worker.environments.creation.registry import has_vector_entry, list_offered, takes_dense_index
 from gala_worker.environments.factory import is_native_atari
 from gala_worker.evaluation.episodes import count_simulators
-from gala_worker.evaluation.isolation import has_independent_instances, is_gymnasium_task
+from gala_worker.evaluation.scheduling.isolation import has_independent_instances, is_gymnasium_task
 from gala_worker.system.user_code import debugging
 
 
