@@ -29,6 +29,19 @@ class Sow(gymnasium.Env):
         return np.float32([0, self.age / self.length]), reward - self.cost, is_over, False, {}
 
 
+class BusySow(Sow):
+    """Other rewards, which no action changes, hide the late one: a ramp, and noise."""
+
+    def __init__(self, ramp=0.0, noise=0.0, **options):
+        super().__init__(**options)
+        self.ramp, self.noise = ramp, noise
+
+    def step(self, action):
+        observation, reward, *rest = super().step(action)
+        other = self.ramp * (2 * self.age / self.length - 1) + self.noise * self.np_random.normal()
+        return observation, reward + other, *rest
+
+
 class Crowd(ParallelEnv):
     """`alive` of the `possible` agents play for four moves."""
 

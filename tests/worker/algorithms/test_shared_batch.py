@@ -14,6 +14,8 @@ from gala_worker.training.checks.batch_check import BatchFillCheck
 
 ROOT = Path(__file__).parents[3]
 SETTINGS = {"stepsPerUpdate": 256, "gaeLambda": 1.0, "learningRate": 1e-3, "epochs": 4}
+USUAL_CREDIT = {"hyper": {"gaeLambda": 0.95}}
+BUSY = {"task": "late_rewards:BusySow", **USUAL_CREDIT}
 
 
 @pytest.mark.parametrize(
@@ -111,6 +113,15 @@ def test_a_late_reward_is_learned_with_the_default_hyperparameters(train, algori
     assert find_probability(policy) > 0.5, "the greedy action is the better one"
 
 
+@pytest.mark.slow
+@pytest.mark.learning
+@pytest.mark.parametrize("others", [{"ramp": 1.0}, {"noise": 0.4}], ids=str)
+def test_a_late_reward_among_dense_ones_is_learned_by_many_simulators(train, others):
+    task = {"task": "late_rewards:BusySow", "simulators": 16, "kwargs": {"length": 20, "early": 0.1} | others}
+    _, _, policy = train(totalSteps=50_000, learners=8, hyperparameters={}, **task)
+    assert find_probability(policy) > 0.6, "short rollouts give 0.01 and 0.15"
+
+
 @pytest.mark.parametrize(
     ("options", "length"),
     [
@@ -121,7 +132,10 @@ def test_a_late_reward_is_learned_with_the_default_hyperparameters(train, algori
         pytest.param({"kwargs": {"length": 16}}, 16, id="they fit"),
         pytest.param({"kwargs": {"length": 3}}, 16, id="they are short"),
         pytest.param({"hyper": {"discount": 0.5}}, 16, id="late rewards do not count"),
-        pytest.param({"task": "CartPole-v1"}, 16, id="dense rewards"),
+        pytest.param({"task": "CartPole-v1", **USUAL_CREDIT}, 16, id="dense rewards"),
+        pytest.param({"task": "CartPole-v1"}, 64, id="with long credit"),
+        pytest.param(BUSY | {"kwargs": {"ramp": 1.0, "late": 0.0}}, 16, id="a ramp"),
+        pytest.param(BUSY | {"kwargs": {"ramp": 1.0}}, 64, id="it hides a late reward"),
     ],
 )
 @pytest.mark.parametrize("algorithm", ["GALA-PPO", "PPO"])

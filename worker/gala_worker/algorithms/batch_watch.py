@@ -3,14 +3,40 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
+import torch
+from torch import Tensor
 
 from gala.spec.batch import Seen
 from gala.spec.defaults import MIN_DERIVED_ROLLOUT
 from gala_worker.algorithms.updates.credit import are_rewards_rare
 from gala_worker.environments.base import Flags
+
+MOST_STEPS, MOST_INPUTS = 1024, 512
+"""`is_reward_hidden` compares this many steps, and only those with at most this many numbers: no images."""
+COMPARED_EVERY: Final = 16
+"""It compares the steps of this many judgements, and then of one in this many, since it takes some milliseconds."""
+HIDDEN_RATIO: Final = 100.0
+"""With random actions, Pendulum, MountainCarContinuous and four MuJoCo tasks reach 4 to 41."""
+
+
+def is_reward_hidden(steps: Tensor, rewards: Tensor) -> bool:
+    """Return whether two steps [N, D] with nearly the same observation and action have very different rewards [N].
+
+    Such a reward may be for an earlier action, and no critic could pass it back. With steps and rewards of variance 1,
+    and d the mean squared difference between a step and its nearest one:
+
+        (the difference of their rewards) ^ 2 > HIDDEN_RATIO x (d + the mean of all d)
+    """
+    steps, rewards = (
+        (it - it.mean(0)) / (it.std(0, correction=0) + 1e-12) for it in (steps.double(), rewards.double())
+    )
+    distances, nearest = torch.cdist(steps, steps).fill_diagonal_(torch.inf).min(1)
+    squares = distances.square() / steps.shape[1]
+    return bool(((rewards - rewards[nearest]).square() > HIDDEN_RATIO * (squares + squares.mean() + 1e-6)).any())
 
 
 class BatchWatch:
@@ -19,15 +45,18 @@ class BatchWatch:
     def __init__(self, rows: int, horizon: int, on_change: Callable[[], None]) -> None:
         """`horizon` is the longest rollout of the `rows` simulators. `on_change` is called when `seen` has changed."""
         self._horizon, self._on_change, self.seen = horizon, on_change, Seen()
+        self._judged = 0
         self.made = self.valid = 0
         """All rows so far, and those that were real steps."""
         self._rewards: list[npt.NDArray[np.float32]] | None = []
         """Those that have not been judged; None once they are rare."""
+        self._steps: list[Tensor] = []
+        """Their observations and actions, side by side."""
         self._ages, self._lengths = np.zeros(rows, np.intp), set[int]()
         """The steps of each simulator's present episode, and those of the ended ones, up to the horizon."""
 
-    def add_steps(self, rewards: npt.NDArray[np.float32], ended: Flags, valid: Flags, rows: int) -> None:
-        """Note a segment [S, B] with its raw rewards, of which `rows` were made."""
+    def add_steps(self, rewards: npt.NDArray[np.float32], ended: Flags, valid: Flags, rows: int, *shown: Any) -> None:
+        """Note a segment [S, B] with its raw rewards, of which `rows` were made, and its observations and actions."""
         self.made, self.valid = self.made + rows, self.valid + int(np.count_nonzero(valid))
         totals = self._ages + valid.cumsum(0)
         began = np.maximum.accumulate(np.vstack([np.zeros_like(self._ages), np.where(ended, totals, 0)]))
@@ -35,6 +64,10 @@ class BatchWatch:
         self._ages = totals[-1] - began[-1]
         longest = max([min(int(self._ages.max()), self._horizon), *self._lengths])
         longest *= bool(self._lengths) or longest == self._horizon
+        if self._rewards is not None and (self._judged < COMPARED_EVERY or self._judged % COMPARED_EVERY == 0):
+            parts = [torch.as_tensor(each).reshape(valid.size, -1) for each in shown]
+            if 0 < sum(part.shape[1] for part in parts) <= MOST_INPUTS:
+                self._steps.append(torch.cat([part.cpu().float() for part in parts], 1)[valid.ravel()])
         is_dense = self._judge(rewards[valid])
         if (seen := Seen(is_dense, longest, self._lengths == {longest})) != self.seen:
             self.seen = seen
@@ -47,5 +80,10 @@ class BatchWatch:
         parts.append(rewards)
         if sum(map(len, parts)) < (self._horizon * len(self._ages) // 2 if self.seen.has_dense_rewards else 1):
             return self.seen.has_dense_rewards
-        self._rewards = None if are_rewards_rare(np.concatenate(parts), MIN_DERIVED_ROLLOUT) else []
+        rewards, steps, self._steps = np.concatenate(parts), self._steps, []
+        is_rare, self._judged = are_rewards_rare(rewards, MIN_DERIVED_ROLLOUT), self._judged + 1
+        if steps and not is_rare:
+            chosen = torch.randperm(len(rewards), generator=torch.Generator().manual_seed(self.made))[:MOST_STEPS]
+            is_rare = is_reward_hidden(torch.cat(steps)[chosen], torch.from_numpy(rewards)[chosen])
+        self._rewards = None if is_rare else []
         return self._rewards is not None

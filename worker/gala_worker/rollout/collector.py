@@ -52,7 +52,7 @@ class Collector:
         reward_range: tuple[float, float] | None = None,
         max_reward: float = math.inf,
         trace: float | None = None,
-        on_steps: Callable[[npt.NDArray[np.float32], Flags, Flags, int], None] | None = None,
+        on_steps: Callable[[npt.NDArray[np.float32], Flags, Flags, int, Any, Tensor], None] | None = None,
     ) -> None:
         """If the stepper `records`, rollouts have a `Recording`.
 
@@ -61,7 +61,7 @@ class Collector:
             reward_range: the bounds to which rewards are clipped before they are normalised.
             max_reward: `find_bad_data` reports larger rewards, for actors whose rollouts would be rejected.
             trace: if it is set, whole rollouts leave out `find_cut_steps`.
-            on_steps: gets each segment's raw rewards, ends of episodes and valid flags [S, B], and its number of rows.
+            on_steps: gets each segment; see `BatchWatch.add_steps`.
         """
         self.stepper, self._policy, self._actor, self._upload = stepper, stepper.policy, stepper.actor, stepper.upload
         self._columns = stepper.columns
@@ -252,8 +252,9 @@ class Collector:
                 torch.as_tensor(observations), self._upload(starts), parameters, first_state, outcomes, states
             )
         rewards = self._upload(self._compute_rewards(actions, recording, ended, present))
+        inputs = None if observations is None else observations[:-1]
         if self._on_steps is not None:
-            self._on_steps(self._rewards[:longest], ended, flags[2], int(lengths.sum()))
+            self._on_steps(self._rewards[:longest], ended, flags[2], int(lengths.sum()), inputs, actions)
         if self._time_limits:
             self._bootstrap_time_limits(rewards, values)
         if self._lost:  # their return is their state's value, so the steps before them end as a rollout's last one does
@@ -267,7 +268,6 @@ class Collector:
         scale = None if self._clip_rewards else self._normalise_rewards.scale if self._normalise_rewards else 1.0
         parts = actions, values, rewards, terminated, truncated, valid
         self._last = Rollout(stepper.cache, *parts, num_steps, recording, reward_scale=scale)
-        inputs = None if observations is None else observations[:-1]
         stepper.judge_failures(inputs, stored["parameters"][:-1], stored["actions"][:-1], flags[2], suspects)
         return Segment(self._last, lengths, ended, self._rewards[:longest][flags[2]], cut if cut.any() else None)
 
