@@ -21,6 +21,7 @@ DEFAULT_GRADIENT_STEPS: Final = 1.0
 DEFAULT_MINIBATCH_STEPS: Final = 128
 DEFAULT_BUFFER_STEPS: Final = 1_000_000
 DEFAULT_TARGET_ENTROPY: Final = -1.0
+SETTLED_TARGET_ENTROPY: Final = -5.0
 FIRST_STEPS: Final = 256
 """The steps of GALA-SAC's usual warm-up, which earn no gradient steps."""
 
@@ -66,16 +67,17 @@ class Hyperparameters(Section):
     learning_rate: Annotated[Number, Field(gt=0, le=1)] = algorithm_dependent_field(
         "learning_rate", 7e-4, "Step size of the optimiser."
     )
-    learning_rate_schedule: Literal["constant", "linear", "adaptive"] = algorithm_dependent_field(
+    learning_rate_schedule: Literal["constant", "linear", "settling", "adaptive"] = algorithm_dependent_field(
         "learning_rate_schedule",
         "constant",
-        "constant; linear from learningRate to 0 at totalSteps; or adaptive, which keeps PPO's KL near targetKl.",
+        "constant; linear from learningRate to 0 at totalSteps; settling, which is constant for half of totalSteps and"
+        " then linear; or adaptive, which keeps PPO's KL near targetKl.",
     )
     steps_per_update: Annotated[Integer, Field(ge=1, le=2**31 - 1)] | None = Field(
         default=None,
         description="PPO: environment steps of an update, summed over all learners; minibatches also counts for the"
         f" whole run. Each learner's rollout, of at least {MIN_DERIVED_ROLLOUT} steps, and its minibatches follow. The"
-        " batch grows where shorter rollouts than one learner's would lose rare rewards. No effect if rolloutLength is"
+        " batch grows where shorter rollouts than one learner's could lose late rewards. No effect if rolloutLength is"
         " set. Unset = 128 for each of environment.totalSimulators; on Atari, the batch grows with the learners.",
     )
     rollout_length: Annotated[Integer, Field(ge=1, le=names.MAX_ROLLOUT_LENGTH)] = algorithm_dependent_field(
@@ -200,7 +202,7 @@ class Hyperparameters(Section):
         default=None,
         description="GALA-SAC: the entropy that the temperature keeps, in nats for each dimension of an action in"
         " [-1, 1]. Each 1 less divides the exploration noise by 2.7, which lets the policy act closer to a limit."
-        f" Unset = {DEFAULT_TARGET_ENTROPY:g}.",
+        f" Unset = {DEFAULT_TARGET_ENTROPY:g}, falling to {SETTLED_TARGET_ENTROPY:g} with a settling learning rate.",
     )
     drop_stale_steps: Switch | None = Field(
         default=None,

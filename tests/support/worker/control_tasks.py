@@ -52,6 +52,15 @@ class Limit(Follow):
         return action / 30 if action <= 30 else -1.0
 
 
+class Cliff(Follow):
+    """A load earns its size, and above 0.5 the solver diverges."""
+
+    length = 1
+
+    def reward(self, action):
+        return action if action <= 0.5 else -1e40
+
+
 class Heater(Follow):
     """The reward is the power in MW, of at most 20."""
 

@@ -755,17 +755,19 @@ spec:
                     maximum: 1
                     exclusiveMinimum: true
                   learningRateSchedule:
-                    description: 'constant; linear from learningRate to 0 at totalSteps; or adaptive, which keeps PPO''s KL
-                      near targetKl. Default: constant; GALA-PPO linear, PPO linear, A3C linear, IMPALA linear.'
+                    description: 'constant; linear from learningRate to 0 at totalSteps; settling, which is constant for half
+                      of totalSteps and then linear; or adaptive, which keeps PPO''s KL near targetKl. Default: constant;
+                      GALA-PPO linear, GALA-SAC settling, PPO linear, A3C linear, IMPALA linear.'
                     type: string
                     enum:
                     - constant
                     - linear
+                    - settling
                     - adaptive
                   stepsPerUpdate:
                     description: 'PPO: environment steps of an update, summed over all learners; minibatches also counts for
                       the whole run. Each learner''s rollout, of at least 16 steps, and its minibatches follow. The batch
-                      grows where shorter rollouts than one learner''s would lose rare rewards. No effect if rolloutLength
+                      grows where shorter rollouts than one learner''s could lose late rewards. No effect if rolloutLength
                       is set. Unset = 128 for each of environment.totalSimulators; on Atari, the batch grows with the learners.'
                     type: integer
                     minimum: 1
@@ -960,7 +962,7 @@ spec:
                   targetEntropy:
                     description: 'GALA-SAC: the entropy that the temperature keeps, in nats for each dimension of an action
                       in [-1, 1]. Each 1 less divides the exploration noise by 2.7, which lets the policy act closer to a
-                      limit. Unset = -1.'
+                      limit. Unset = -1, falling to -5 with a settling learning rate.'
                     type: number
                     minimum: -10
                     maximum: 0.5

@@ -114,6 +114,11 @@ def test_a_single_absurd_reward_is_harmless(reward):
     assert found > 9
 
 
+def test_the_final_policy_acts_near_a_limit_with_default_settings():
+    assert train(make_spec("Limit", 3000), tasks.Limit())[0] > 8.5
+    assert train(make_spec("Cliff", 1000, rewardRange={"min": -10, "max": 1}), tasks.Cliff())[0] > 0.375
+
+
 def test_a_lower_target_entropy_lets_the_policy_act_near_a_limit():
     assert train(make_spec("Limit", 3000, targetEntropy=-3), tasks.Limit())[0] > 8.5
 

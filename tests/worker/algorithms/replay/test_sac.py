@@ -140,7 +140,7 @@ def test_the_hand_written_gradient_equals_autograds(name):
     policy, flat, update = make_learner(POLICIES[name])
     losses, expected = update.differentiate(make_batch(1)), flat.gradient.clone()
     flat.gradient.fill_(torch.nan)
-    found = mlp_gradient.MlpGradient(policy, flat, -ACTIONS, update.curve).differentiate(make_batch(1))
+    found = mlp_gradient.MlpGradient(policy, flat, update.curve).differentiate(make_batch(1), -1.0)
     torch.testing.assert_close(found, losses)
     torch.testing.assert_close(flat.gradient, expected, atol=2e-5, rtol=1e-4)
 

@@ -124,5 +124,6 @@ def scheduled_entropy_coefficient(hyperparameters: Hyperparameters, progress: fl
 
 
 def scheduled_value(start: float, schedule: str | None, progress: float) -> float:
-    """Return the value at `progress` in [0, 1] of a schedule that begins at `start`. Only `linear` changes it."""
-    return start * max(0.0, 1.0 - progress) if schedule == "linear" else start
+    """Return the value at `progress` in [0, 1] of a schedule that begins at `start`."""
+    left = max(0.0, 1.0 - progress)
+    return start * (left if schedule == "linear" else min(1.0, 2 * left) if schedule == "settling" else 1.0)

@@ -95,8 +95,8 @@ class _CriticPass:
 class MlpGradient:
     """The gradient of a policy that `is_supported`. The first minibatch decides the size of the buffers."""
 
-    def __init__(self, policy: SoftActorCritic, flat: FlatState, target_entropy: float, curve: ValueCurve) -> None:
-        self._target_entropy, self._curve, self._size = target_entropy, curve, 0
+    def __init__(self, policy: SoftActorCritic, flat: FlatState, curve: ValueCurve) -> None:
+        self._curve, self._size = curve, 0
         self._online, self._target = [each.detach() for each in policy.critics.online], policy.critics.target
         assert isinstance(policy.trunk, Mlp)
         layers: list[Any] = [*policy.trunk.layers, policy.policy_head]
@@ -119,7 +119,7 @@ class MlpGradient:
         self._critics = _CriticPass(self._online, n, d)
 
     @torch.no_grad()
-    def differentiate(self, batch: Minibatch, pull: float | None = None) -> Losses:
+    def differentiate(self, batch: Minibatch, target_entropy: float, pull: float | None = None) -> Losses:
         """See `SAC.differentiate`. The next call overwrites the result."""
         if len(batch.actions) != self._size:
             self._allocate(batch)
@@ -150,7 +150,7 @@ class MlpGradient:
             by_actions.add_(actions, alpha=2 * NOISE_PULL / n)
         self._backward_actor(batch, by_actions, pull)
 
-        torch.sub(losses.entropy, self._target_entropy, out=self._of_temperature)
+        torch.sub(losses.entropy, target_entropy * batch.noise.shape[1], out=self._of_temperature)
         return losses
 
     def _act(self, batch: Minibatch) -> None:

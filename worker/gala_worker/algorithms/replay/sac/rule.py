@@ -10,7 +10,14 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from gala.spec.learning import DEFAULT_GRADIENT_STEPS, DEFAULT_MINIBATCH_STEPS, FIRST_STEPS, count_warm_up
+from gala.spec.learning import (
+    DEFAULT_GRADIENT_STEPS,
+    DEFAULT_MINIBATCH_STEPS,
+    DEFAULT_TARGET_ENTROPY,
+    FIRST_STEPS,
+    SETTLED_TARGET_ENTROPY,
+    count_warm_up,
+)
 from gala_worker.algorithms.base import PolicySetup, Setup
 from gala_worker.algorithms.replay.experience import Experience
 from gala_worker.algorithms.replay.rewards.outliers import OutlierCheck
@@ -39,7 +46,7 @@ class SacRule:
     def __init__(self, setup: Setup, acting: PolicySetup) -> None:
         assert isinstance(acting.policy, SoftActorCritic)
         self.policy, hyper = acting.policy, acting.spec.hyperparameters
-        self._size, self._discount = hyper.minibatch_steps or DEFAULT_MINIBATCH_STEPS, hyper.discount
+        self._hyper, self._size = hyper, hyper.minibatch_steps or DEFAULT_MINIBATCH_STEPS
         self.sac = SAC(self.policy, setup.flat, hyper, acting.compute_type)
         self.scale = RewardScale(self.policy.critics.reward_scale, hyper)
         self._outliers = OutlierCheck(self.scale.limit)
@@ -67,6 +74,10 @@ class SacRule:
                 losses = self.sac.differentiate(self.take_minibatch(experience))
                 pull.follow(float(losses.critic), experience.count_in_use())
             self.sac.pull = pull.weight
+        if self._hyper.target_entropy is None and self._hyper.learning_rate_schedule == "settling":
+            # A noisy policy keeps its distance from a limit, and its greedy action would keep it too.
+            left, settled = learning_rate / self._hyper.learning_rate, SETTLED_TARGET_ENTROPY
+            self.sac.target_entropy = settled + left * (DEFAULT_TARGET_ENTROPY - settled)
         self._losses = self.sac.step(self.take_minibatch(experience), learning_rate, rate_factor)
 
     def finish_steps(self, experience: Experience) -> list[float]:
@@ -93,7 +104,7 @@ class SacRule:
         device, shape = self.policy.device, steps.observations.shape[1:]
         rows = np.stack([it.reshape(count, -1, *shape) for it in (steps.observations, steps.next_observations)], 1)
         inputs = self.policy.prepare_inputs(upload(rows.reshape(-1, *shape), device))
-        discounts = np.where(steps.terminated, 0, self._discount).astype(np.float32)
+        discounts = np.where(steps.terminated, 0, self._hyper.discount).astype(np.float32)
         noise = rng.standard_normal((2 * steps.size, steps.actions.shape[1]), np.float32)
         arrays = steps.actions, self.scale.apply(steps.rewards), discounts, noise
         parts = inputs.actor, inputs.critic, *(upload(each, device) for each in arrays)

@@ -40,8 +40,8 @@ class SAC:
         self.pull: float | None = None
         """`Pull.weight` if the policy corrects a controller. It may change between steps."""
         self.curve = ValueCurve()
-        entropy = DEFAULT_TARGET_ENTROPY if hyper.target_entropy is None else hyper.target_entropy
-        self._target_entropy = entropy * policy.actions.num_outputs
+        self.target_entropy = DEFAULT_TARGET_ENTROPY if hyper.target_entropy is None else hyper.target_entropy
+        """For each dimension of an action. It may change between steps."""
         self._target, self._online = policy.critics.target, [each.detach() for each in policy.critics.online]
         self.optimizer = Adam(flat.trainable, epsilon=hyper.adam_epsilon)
         trunks = tuple(f"{name}." for name in ("trunk", "critic_trunk") if type(getattr(policy, name)) is not Mlp)
@@ -50,8 +50,8 @@ class SAC:
         self._checks_moments = hyper.reward_range is not None
         self._differentiate = self.differentiate
         if mlp_gradient.is_supported(policy, compute_type):
-            by_hand = mlp_gradient.MlpGradient(policy, flat, self._target_entropy, self.curve)
-            self._differentiate = lambda batch: by_hand.differentiate(batch, self.pull)
+            by_hand = mlp_gradient.MlpGradient(policy, flat, self.curve)
+            self._differentiate = lambda batch: by_hand.differentiate(batch, self.target_entropy, self.pull)
 
     def step(self, batch: Minibatch, learning_rate: float, rate_factor: float = 1.0) -> Losses:
         """Queue one gradient step; see `Adam.queue_step`. The next one may overwrite the result.
@@ -108,7 +108,7 @@ class SAC:
 
         # The temperature rises while the entropy is below its target.
         entropy = -log_probs.detach().mean()
-        temperature_loss = critics.log_temperature * (entropy - self._target_entropy)
+        temperature_loss = critics.log_temperature * (entropy - self.target_entropy * noise.shape[1])
 
         self._flat.differentiate(critic_loss + actor_loss + temperature_loss)
         return Losses(critic_loss.detach(), actor_loss.detach(), entropy)
