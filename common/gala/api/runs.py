@@ -14,11 +14,13 @@ from gala.api.loading import Model, load
 from gala.display.chart import MAX_POINTS, render_curve
 from gala.display.remarks import format_notice
 from gala.errors import RunError, UsageError
+from gala.formats.limits import KEY as LIMITS
 from gala.formats.worker_status import LATEST_RETURN
 from gala.report import facts, metrics, read
 from gala.run_folder.rundir import RunDirectory
 from gala.run_folder.snapshot import read_snapshot
 from gala.run_folder.summaries import describe_judgement, format_evaluation
+from gala.support.safe_json import items
 
 _STATES: Final = {
     "Succeeded": "finished",
@@ -87,6 +89,11 @@ class TrainingRun:
     def controller(self) -> dict[str, Any] | None:
         """The controller's score, the `difference` to it and the `verdict`, as in final/card.json; else None."""
         return dict(facts.get_comparison(self._read())) or None
+
+    @property
+    def limits(self) -> list[dict[str, Any]]:
+        """How the final model and the controller have kept each of `evaluation.limits`, as in final/card.json."""
+        return [dict(row) for row in items(facts.get_final_card(self._read()), LIMITS)]
 
     @property
     def evaluations(self) -> list[dict[str, Any]]:

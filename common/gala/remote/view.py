@@ -312,7 +312,9 @@ def last_failures(run: RunView) -> dict[int, tuple[str, str]]:
 
 def format_list(runs: Sequence[RunView], now: datetime, *, namespaces: bool = False) -> str:
     """Format a table with one line per run, like `kubectl get`."""
-    rows = [("NAMESPACE", "NAME", "STATE", "READY", "STEPS", "STEPS/S", "RETURN", "ENVIRONMENT", "VERDICT", "AGE")]
+    rows: list[tuple[str, ...]] = [
+        ("NAMESPACE", "NAME", "STATE", "READY", "STEPS", "STEPS/S", "RETURN", "ENVIRONMENT", "VERDICT", "AGE")
+    ]
     rows += [
         (
             run.namespace,

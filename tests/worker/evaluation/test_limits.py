@@ -6,6 +6,7 @@ import pytest
 import torch
 
 from ended_run import Run
+from gala.api.runs import TrainingRun
 from gala.plan import plan
 from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory
@@ -57,7 +58,7 @@ def test_limits_need_no_controller(tmp_path, rain, is_kept, processes):
     evaluation = {"episodes": 20, "failIfLimitBroken": True, "kwargs": {"rain": rain}, "parallel": bool(processes)}
     environment = TANK | {"processes": processes}
     card, error = finish(tmp_path, described := describe(environment, limits=LIMITS, **evaluation))
-    [limit] = card["limits"]
+    [limit] = TrainingRun(tmp_path).limits
     assert ("controller" in card, "controller" in limit, limit["model"]["unmeasured"]) == (False, False, 0)
     assert [not each for each in (limit["model"]["broken"], error, card["notices"])] == [is_kept] * 3
     assert pipeline._has_same_comparison(card, described)
