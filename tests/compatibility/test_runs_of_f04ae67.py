@@ -101,7 +101,7 @@ def test_the_run_resumes_from_its_checkpoint_and_keeps_its_formats(run, name):
     assert written_keys <= train_keys
     if card["learners"] == 1:  # of several learners, a late one may make no update, and then logs no losses
         assert written_keys == train_keys
-    assert state.keys() == stored_state.keys()
+    assert state.keys() == stored_state.keys() | {"restarts"}
     added = card.keys() - read_json(STORED / "finished/final/card.json").keys() - {"best"}
     assert card.keys() >= read_json(STORED / "finished/final/card.json").keys()
-    assert card.get("format", 1) == (10 if added else 1)
+    assert card.get("format", 1) == (11 if added else 1)

@@ -20,6 +20,7 @@ import numpy.typing as npt
 from gymnasium.vector import VectorEnv
 
 from gala.errors import SimulatorError
+from gala.formats.conventions import is_original
 from gala.spec import Environment
 from gala_worker.environments.attributes import call_instances, have_instances, iter_layers, set_instances
 from gala_worker.environments.base import Episode, EpisodeLog, FinishedStep, Flags, Observations, Transition
@@ -87,7 +88,7 @@ class VectorSimulators:
         self._env: VectorEnv[Any, Any, Any] | None = None
         self._first_reset: tuple[int, Any, Infos] | None = None
         first_index = find_evaluation_index(environment) if first_index is None else first_index
-        masks = environment.conventions >= 2
+        masks = not is_original(environment.conventions)
         disable_jax_preallocation()
         stop_signals.protect()
         env = self._env = make_vector_env(
@@ -146,8 +147,7 @@ class VectorSimulators:
 
     def _make_adapter(self, env: VectorEnv[Any, Any, Any], environment: Environment, seed: int) -> SpaceAdapter:
         spaces = env.single_observation_space, env.single_action_space
-        options: dict[str, Any] = {"conventions": environment.conventions, "order": environment.key_order}
-        make = partial(SpaceAdapter, *spaces, raw=self._raw, environment_id=self._id, **options)
+        make = partial(SpaceAdapter.for_run, environment, *spaces, raw=self._raw)
         adapter = make()
         if not adapter.can_mask or adapter.masked:
             return adapter

@@ -28,7 +28,8 @@ from gala_worker.evaluation.model_player import ModelPlayer
 from gala_worker.evaluation.results.outcomes import CONTROLLER, MODEL, PlayedEpisode, Who
 from gala_worker.evaluation.results.progress import EvaluationProgress, ProgressCallback
 from gala_worker.evaluation.results.result import EvaluationResult, Mode
-from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model import ActorCritic
+from gala_worker.model.policy import make_run_policy
 
 log = logging.getLogger(__name__)
 
@@ -45,15 +46,7 @@ class EvaluationInterrupted(Exception):
 @torch.inference_mode(False)  # a user may create a `Player` in it, where a network's trial cannot be checked
 def make_evaluation_policy(spec: RunSpec, simulators: Simulators) -> ActorCritic:
     """Build the run's policy in evaluation mode. The caller loads its parameters."""
-    spaces = simulators.observation_space, simulators.action_space
-    return make_policy(
-        *spaces,
-        spec.policy,
-        seed=spec.seed,
-        conventions=spec.environment.conventions,
-        rollout_length=spec.hyperparameters.rollout_length,
-        algorithm=spec.algorithm,
-    ).eval()
+    return make_run_policy(spec, simulators.observation_space, simulators.action_space).eval()
 
 
 def make_evaluation_simulators(spec: RunSpec, episodes: int, *, batch_size: int | None = None) -> Simulators:

@@ -471,11 +471,13 @@ class SoftActorCritic(ActorCritic):
         return features.to(torch.float32)
 
 
-def make_run_policy(spec: RunSpec, *spaces: gymnasium.Space[Any], **options: Any) -> ActorCritic:
+def make_run_policy(
+    spec: RunSpec, observations: gymnasium.Space[Any], actions: gymnasium.Space[Any], **options: Any
+) -> ActorCritic:
     """Call `make_policy` with a run's settings, unless `options` replace them."""
     own: dict[str, Any] = {"policy": spec.policy, "seed": spec.seed, "algorithm": spec.algorithm}
     own |= {"conventions": spec.environment.conventions, "rollout_length": spec.hyperparameters.rollout_length}
-    return make_policy(*spaces, **own | options)
+    return make_policy(observations, actions, **own | options)
 
 
 def make_policy(

@@ -89,8 +89,8 @@ class SpaceAdapter:
     @classmethod
     def for_run(cls, environment: Environment, *own_spaces: gymnasium.Space[Any], **options: Any) -> SpaceAdapter:
         """Return the adapter for the observation and action spaces of a run's environment."""
-        run = {"conventions": environment.conventions, "order": environment.key_order, "environment_id": environment.id}
-        return cls(*own_spaces, **run | options)
+        options = {"conventions": environment.conventions, "order": environment.key_order, **options}
+        return cls(*own_spaces, environment_id=environment.id, **options)
 
     def copy(self) -> SpaceAdapter:
         """Return an equal adapter that does not share the memory of the last batch."""
