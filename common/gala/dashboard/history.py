@@ -77,7 +77,7 @@ def build_history(run: Run, reported: Sequence[RunEvent], metric: str, x: str) -
         losses=[Mark(at, loss.rank) for at, loss in zip(places, losses, strict=False)],
         events=account.events[-MAX_EVENTS:][::-1],
         metrics=_list_metrics([run]),
-        time_shares=bottleneck.shares.to_json() if bottleneck else {},
+        time_shares=bottleneck.shares._asdict() if bottleneck else {},
         bottleneck=str(bottleneck or ""),
         simulator_restarts=(tally := count_simulator_restarts(run)).restarts,
         cut_share=tally.share,

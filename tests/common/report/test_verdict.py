@@ -89,6 +89,13 @@ def test_an_episode_has_both_players_the_limit_and_every_spike(
     assert figures[1].axes[0].lines[1].get_xydata().tolist() == [[1, 0.25]]  # a dot between two gaps
 
 
+def test_the_ticks_tell_close_values_apart(run: SyntheticRun) -> None:
+    record(run, observations={"kelvin": [293.11, 293.29]})
+    with use_report_style():
+        drawn = episodes.render_episodes(read_latest(run.directory))
+    assert ">293.2<" in drawn
+
+
 def test_many_entries_are_folded_and_names_stay_text(run: SyntheticRun, tmp_path: Path) -> None:
     observations = {MARKUP: [None, None], "huge": [1e300, -1e149], "flat": [0, 0], "text": ["x", []], "empty": []}
     record(run.judge("better", 5, key=MARKUP), observations=observations, info={MARKUP: [0.1]})

@@ -6,9 +6,11 @@ import numpy as np
 import pytest
 
 from compared_run import differences, end_run
+from gala import report
 from gala.formats import traces
 from gala_worker import finalize
 from gala_worker.results.archive import Archive
+from report_page import Page
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("one_compute_thread")]
 
@@ -60,3 +62,12 @@ def test_the_file_is_served_with_the_results_and_belongs_to_one_card(tmp_path):
     assert traces.read_traces(tmp_path, card | {traces.SHA256: "0"}) == []
     worst = traces.read_traces(tmp_path, card)[1]
     assert differences(card)[worst["episode"]] == min(differences(card))
+
+
+def test_the_report_draws_them_below_the_verdict(tmp_path):
+    evaluation = {"episodes": 6, "limits": [{"key": "peak", "atMost": 4}]}
+    finalize.finalize(end_run(tmp_path, "Tank", evaluation=evaluation))
+    page = Page(report.write([tmp_path], tmp_path / "report.html"))
+    assert next(text for tag, text in page.texts if tag == "b") == "▼ Breaks limits"
+    titles = [text for tag, text in page.texts if tag == "h4"]
+    assert [titles.count(each) for each in ("peak at most 4", "action 0", "observation rain[1]")] == [2, 2, 2]

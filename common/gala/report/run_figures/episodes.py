@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 
@@ -12,7 +12,7 @@ from gala.formats import limits, traces
 from gala.report.facts import get_final_card
 from gala.report.read import Record, Run, get_integer, get_number, get_numbers
 from gala.report.render.canvas import BAD, Canvas, get_colour
-from gala.report.render.formats import format_score
+from gala.report.render.formats import format_compact, format_score
 from gala.report.render.markup import escape, render_details, render_legend, render_note
 from gala.report.series import Curve, downsample
 from gala.support.safe_json import array, items, mapping, text
@@ -20,10 +20,15 @@ from gala.support.safe_json import array, items, mapping, text
 MAX_SHOWN: Final = 3
 """The actions, and the observations, that are drawn openly. The others are folded away."""
 _GROUPS: Final = {"info": "", "actions": "action", "observations": "observation"}
-_PLAYERS: Final = {limits.MODEL: ("series-0", "-"), limits.CONTROLLER: ("series-1 dashed", (0, (4, 1.5)))}
+_PLAYERS: Final[Mapping[str, tuple[str, dict[str, Any]]]] = {
+    limits.MODEL: ("series-0", {"color": get_colour(0), "linewidth": 2.0}),
+    limits.CONTROLLER: ("series-1 dashed", {"color": get_colour(1), "linewidth": 1.1, "linestyle": (0, (4, 2.5))}),
+}
+"""The swatch and the line of each. Where they agree, the controller's lies within the model's."""
 _NOTE: Final = (
     "Against the step of the episode. The median episode is that of the median difference. In the worst, the model "
-    "breaks a limit furthest, or else loses most. A gap is a value that is missing or not finite."
+    "breaks a limit furthest, or else loses most. A gap is a value that is missing or not finite. At most "
+    f"{traces.MAX_SERIES} observations and as many actions are recorded."
 )
 
 
@@ -67,11 +72,12 @@ def _draw(title: str, curves: Mapping[str, Curve], bounds: Sequence[float], play
     axes = figure.panels[0]
     figure.set_linear_axis("")
     axes.locator_params(axis="x", integer=True, min_n_ticks=1)
+    axes.yaxis.set_major_formatter(_format_tick)
     for player, curve in curves.items():
-        colour, known = get_colour(player == limits.CONTROLLER), np.pad(np.isfinite(curve.y), 1)
+        style, known = _PLAYERS[player][1], np.pad(np.isfinite(curve.y), 1)
         alone = known[1:-1] & ~known[:-2] & ~known[2:]  # a line would not show these
-        axes.plot(curve.x, curve.y, color=colour, linewidth=1.3, linestyle=_PLAYERS[player][1])
-        axes.plot(curve.x[alone], curve.y[alone], "o", color=colour, markersize=3)
+        axes.plot(curve.x, curve.y, **style)
+        axes.plot(curve.x[alone], curve.y[alone], "o", color=style["color"], markersize=3)
     for bound in filter(math.isfinite, bounds):
         axes.axhline(bound, color=BAD, linewidth=1.2, linestyle=(0, (1, 1.5)), zorder=1)
     last = max([1.0, *(step for trace in players.values() for step in get_numbers(trace, "steps"))])
@@ -79,3 +85,8 @@ def _draw(title: str, curves: Mapping[str, Curve], bounds: Sequence[float], play
     if not any(curves.values()):
         figure.show_message("no finite value")
     return figure.to_plot(title, "").svg
+
+
+def _format_tick(value: float, _position: int) -> str:
+    """Use more than three digits where a plant needs them, as between 293.1 and 293.3."""
+    return format_compact(value) if float(f"{value:.3g}") == float(f"{value:.9g}") else f"{value:.9g}"
