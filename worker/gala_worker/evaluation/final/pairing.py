@@ -41,7 +41,7 @@ def play_pairs(
     shared = play(request, keep)
     if layout.recreates or any(each.failures or each.penalised_episodes for each in shared.values()):
         return shared
-    first = next(each for each in ended if each.job == 0)
+    first = next(each for each in ended if each.id == request.episodes[0][0])
 
     def replay_first() -> list[tuple[int | None, float, int]]:
         results = play(PlayRequest([[first.id]], (first.player,), mode), lambda episode: None)

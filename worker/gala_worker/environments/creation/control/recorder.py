@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
+from contextlib import suppress
+from functools import reduce
+from itertools import islice
+from operator import getitem
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -33,7 +38,9 @@ class Recorder:
 
     def __init__(self, observations: Any, actions: Any, environment: Environment, num: int, points: int) -> None:
         """Take the spaces of one simulator. Once an even number of `points` is reached, every second is dropped."""
-        self._spaces, self._num, self._points = {"observations": observations, "actions": actions}, num, points
+        self._num, self._points = num, points
+        groups = {"observations": observations, "actions": actions}
+        self._numbers = {name: [*islice(_list_numbers(space), MAX_SERIES)] for name, space in groups.items()}
         self._tally = InfoTally(num, environment)
         self._info_names = [*self._tally.read_step({})][:MAX_SERIES]
         self._series: dict[tuple[str, str], Values] = {}
@@ -44,9 +51,11 @@ class Recorder:
 
     def begin_step(self, observations: Any, actions: Any) -> None:
         """Copy a step's observations and actions [B, ...], which the simulator may then overwrite."""
-        for (group, space), batch in zip(self._spaces.items(), (observations, actions), strict=True):
-            for _, (name, values) in zip(range(MAX_SERIES), self._flatten(space, batch, ""), strict=False):
-                self._series[group, name] = values.copy()
+        for (group, numbers), batch in zip(self._numbers.items(), (observations, actions), strict=True):
+            for name, path, index in numbers:
+                self._series[group, name] = values = np.full(self._num, np.nan)
+                with suppress(LookupError, TypeError, ValueError):  # a drawing must not cost an episode
+                    values[:] = np.reshape(to_host(reduce(getitem, path, batch)), (self._num, -1))[:, index]
 
     def end_step(self, infos: Any, valid: Flags, restarted: Flags | None = None) -> None:
         """Add the step of the simulators `valid`. See `InfoTally.add` for the arguments."""
@@ -76,12 +85,13 @@ class Recorder:
         self._kept[row], self._peaks[row], self._steps[row], self._strides[row] = np.nan, -np.inf, 0, 1
         return Trace(steps.astype(int).tolist(), [*self._series], kept[first, 1:])
 
-    def _flatten(self, space: Any, batch: Any, name: str) -> Iterator[tuple[str, Values]]:
-        """Yield the name and the values [B] of each number, except those of images."""
-        if isinstance(space, spaces.Dict | spaces.Tuple):
-            for key, part in space.items() if isinstance(space, spaces.Dict) else enumerate(space.spaces):
-                yield from self._flatten(part, batch[key], f"{name}/{key}" if name else str(key))
-        elif space.shape is not None and len(space.shape) < (2 if space.dtype == np.uint8 else 3):
-            columns = np.asarray(to_host(batch), np.float64).reshape(self._num, -1).T
-            for index, values in enumerate(columns):
-                yield (f"{name}[{index}]" if len(columns) > 1 else name) if name else str(index), values
+
+def _list_numbers(space: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[str, tuple[Any, ...], int]]:
+    """Yield the name, the keys of its array and the index in that of each number, except those of images."""
+    if isinstance(space, spaces.Dict | spaces.Tuple):
+        for key, part in space.items() if isinstance(space, spaces.Dict) else enumerate(space.spaces):
+            yield from _list_numbers(part, (*path, key))
+    elif space.shape is not None and len(space.shape) < (2 if space.dtype == np.uint8 else 3):
+        name, size = "/".join(map(str, path)), math.prod(space.shape)
+        for index in range(size):
+            yield (f"{name}[{index}]" if size > 1 else name) if name else str(index), path, index
