@@ -55,7 +55,7 @@ class Experience:
         """
         assert acting.sources is not None
         spec, simulators, clips = acting.spec, stepper.simulators, clips_rewards(acting.spec)
-        self._setup, self._counters, self._clips, self._learners = setup, counters, clips, spec.learners
+        self._setup, self._counters, self._clips = setup, counters, clips
         self._groups = spec.environment.simulators if stepper.is_independent else 1
         """The groups of rows that step together."""
         self._has_own_rewards = stepper.hooks.training_rewards is not None
@@ -141,7 +141,7 @@ class Experience:
     def count_in_use(self) -> int:
         """Return about as many steps as all learners together have learned from."""
         own = max(len(self.buffer), min(self._count_share(), self.buffer.capacity))
-        return self._learners * own + (0 if self.recorded is None else self.recorded.size)
+        return self.store.learners * own + (0 if self.recorded is None else self.recorded.size)
 
     # ---------------------------------------------------------------- for the learner
 
@@ -163,7 +163,7 @@ class Experience:
 
     def await_steps(self, trained_steps: int | None = None) -> None:
         """Be ready only once the buffer is fit for parameters that have learned from that many steps, or the run's."""
-        share = self._count_share() if trained_steps is None else trained_steps // self._learners
+        share = self._count_share() if trained_steps is None else trained_steps // self.store.learners
         self._needed = max(self._needed, self._count_needed(share))
         if self._is_refilling():
             self._next_poll = -math.inf
@@ -175,7 +175,7 @@ class Experience:
 
     def _count_share(self) -> int:
         """Return the steps that a buffer has if the run's are spread evenly, without the stale ones."""
-        return max(0, self._counters.global_steps // self._learners - self.store.stale)
+        return max(0, self._counters.global_steps // self.store.learners - self.store.stale)
 
     def _count_needed(self, share: int) -> int:
         return min(REFILL_STEPS, share // 2, self.buffer.capacity)
@@ -187,9 +187,9 @@ class Experience:
     def set_learners(self, learners: int, now: float, given_up: Collection[int] = ()) -> None:
         """Take a new plan's learners. The steps of those that leave arrive with their last checkpoint."""
         others = {*given_up} - {self._setup.me.rank}
-        if (learners, others) != (self._learners, self.store.given_up):  # any change may give a rank another heir
+        if (learners, others) != (self.store.learners, self.store.given_up):  # any change may give a rank another heir
             self._handover_ends = now + HANDOVER_SECONDS * (3 if self._setup.plan.spec.storage else 1)
-        self._learners = self.store.learners = learners
+        self.store.learners = learners
         self.store.given_up = others
 
     def end_handover(self) -> None:

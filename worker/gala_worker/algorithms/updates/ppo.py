@@ -98,9 +98,10 @@ class PPO:
         seed: int = 0,
     ) -> None:
         """Create the optimiser. `compute_type` is the precision of the trunks; `seed` seeds the minibatch order."""
-        self._policy = policy
+        self.policy = policy
         self._flat = flat
-        self._hyper, self._base_rate = hyperparameters, hyperparameters.learning_rate
+        self.hyperparameters, self._base_rate = hyperparameters, hyperparameters.learning_rate
+        """The run's hyperparameters with this learner's part of the batch, and the run's rate."""
         self._batch: Batch | None = None
         self._compute_type = compute_type
         self.generator = torch.Generator().manual_seed(seed)
@@ -121,19 +122,9 @@ class PPO:
         """Extends every `update`, if it is set. Its owner prepares it before an update, and stores its state."""
 
     @property
-    def policy(self) -> ActorCritic:
-        """The policy that it trains."""
-        return self._policy
-
-    @property
-    def hyperparameters(self) -> Hyperparameters:
-        """The run's, with this learner's part of the batch."""
-        return self._hyper
-
-    @property
     def horizon(self) -> int:
         """The rollout that one learner would have with the whole batch."""
-        return self._hyper.rollout_length if self._batch is None else self._batch.horizon
+        return self.hyperparameters.rollout_length if self._batch is None else self._batch.horizon
 
     def set_batch(self, batch: Batch | None, collector: Collector) -> bool:
         """Take the sizes of a `batch`, if any, between two updates. Return whether they have changed."""
@@ -141,7 +132,7 @@ class PPO:
             return False
         rate = self._base_rate * batch.rate_weight
         changes = {"rollout_length": batch.rollout_length, "minibatches": batch.minibatches, "learning_rate": rate}
-        self._batch, self._hyper = batch, self._hyper.model_copy(update=changes)
+        self._batch, self.hyperparameters = batch, self.hyperparameters.model_copy(update=changes)
         collector.set_rollout_length(batch.rollout_length)
         return True
 
@@ -162,14 +153,14 @@ class PPO:
         """
         if rollout.recording is None:
             raise ValueError("PPO learns from recorded rollouts: Stepper(record=True)")
-        hyper = self._hyper
+        hyper = self.hyperparameters
         momentum = self.momentum if self.momentum is not None and self.momentum.weight else None
         state = self.begin_update(progress, keep_parameters=measure_update or momentum is not None)
         samples = self.gradient.load(rollout, recompute_values=False)
         state.details["explainedVariance"] = self.gradient.explain_variance()
         # A small part of a minibatch often lacks a rare penalty, and would be scaled up as if there were none. With
         # memory a minibatch has whole columns, and centring on few of them takes the better action's lead away.
-        has_few_columns = self._policy.memory is not None and hyper.minibatches > max(1, samples / MIN_EPISODES)
+        has_few_columns = self.policy.memory is not None and hyper.minibatches > max(1, samples / MIN_EPISODES)
         is_part = has_few_columns or (self._batch is not None and self._batch.is_split)
         try:
             for epoch in range(hyper.epochs):
@@ -202,7 +193,7 @@ class PPO:
 
     def begin_update(self, progress: float, *, keep_parameters: bool) -> UpdateState:
         """Apply the schedules at `progress` in [0, 1], and return the state of a new update."""
-        hyper = self._hyper
+        hyper = self.hyperparameters
         if hyper.learning_rate_schedule != "adaptive":
             self.learning_rate = scheduled_learning_rate(hyper, progress)
         clip_range = scheduled_value(hyper.clip_range, hyper.clip_range_schedule, progress)
@@ -222,7 +213,7 @@ class PPO:
 
     def descend(self, minibatches: Iterable[Tensor], state: UpdateState, average: Average | None = None) -> bool:
         """Queue an optimiser step for each minibatch of loaded samples. Return False if the target KL stops them."""
-        hyper, target = self._hyper, self._hyper.target_kl
+        hyper, target = self.hyperparameters, self.hyperparameters.target_kl
         if average is None and 0 < RESTART_GROWTH * self._unit < self.scales.unit:
             for tensor in self.optimizer.state.values():
                 tensor.zero_()
@@ -252,13 +243,13 @@ class PPO:
         """Return the result of an update that has seen at least one minibatch."""
         means, norms = self.gradient.average(state.terms), state.gradient_norms
         details = state.details | {"approxKl": means.kl, "clipFraction": means.clip_fraction}
-        if self._policy.log_std is not None:
-            details["actionStd"] = self._policy.log_std.detach().exp().mean()
+        if self.policy.log_std is not None:
+            details["actionStd"] = self.policy.log_std.detach().exp().mean()
         change = None
         if measure_update and state.before is not None:
             change = float(torch.linalg.vector_norm(self._flat.trainable - state.before))
         loss = A2CLoss(*map(torch.as_tensor, (means.total, means.policy, means.value, means.entropy)))
-        measures = {} if self._hyper.auxiliary_coefficient is None else {"auxiliaryLoss": means.auxiliary}
+        measures = {} if self.hyperparameters.auxiliary_coefficient is None else {"auxiliaryLoss": means.auxiliary}
         return Update(loss, Step(sum(norms) / max(1, len(norms)), change), self.learning_rate, details, measures)
 
     @torch.no_grad()
@@ -269,10 +260,10 @@ class PPO:
         grows with the square of the change. It is measured on a quarter of the simulators.
         """
         assert rollout.recording is not None
-        hyper, distribution = self._hyper, self._policy.actions
+        hyper, distribution = self.hyperparameters, self.policy.actions
         chosen = slice(max(1, rollout.valid.shape[1] // 4))
         actions, behaviour = rollout.actions[:, chosen], rollout.recording.parameters[:, chosen]
-        parameters = replay(self._policy, rollout, chosen, self._compute_type).parameters[:-1]
+        parameters = replay(self.policy, rollout, chosen, self._compute_type).parameters[:-1]
         log_prob = distribution.log_prob(parameters, actions)
         kl, _ = measure_divergence(log_prob, distribution.log_prob(behaviour, actions), rollout.valid[:, chosen], 1.0)
         limit = MAX_UPDATE_KL * (hyper.clip_range**2 if hyper.target_kl is None else hyper.target_kl)

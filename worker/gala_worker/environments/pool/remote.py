@@ -15,7 +15,7 @@ from gala.spec import RunSpec
 from gala_worker.environments.base import Episode, Flags, Observations, Transition, WithoutAttributes
 from gala_worker.environments.creation.registry import with_simulator_seed, with_task
 from gala_worker.environments.pool.process import Limits, Request
-from gala_worker.environments.pool.supervisor import Supervisor
+from gala_worker.environments.pool.supervisor import PoolSupervisor
 from gala_worker.environments.pool.worker import create, encode
 from gala_worker.environments.vector import VectorSimulators
 
@@ -34,7 +34,7 @@ class RemoteSimulator(WithoutAttributes):
         environment, raw = spec.evaluation_environment, spec.policy.needs_raw_rows
         self._spec, self._environment, self._raw = spec, environment, raw
         self._make = partial(create, import_seed=spec.seed, num=1, first_index=index, raw=raw)
-        self.supervisor = Supervisor(limits, threads=environment.threads_per_process)
+        self.supervisor = PoolSupervisor(limits, threads=environment.threads_per_process)
         self._process = self.supervisor.add(
             range(index, index + 1), partial(self._make, environment.in_sync_mode()), seed
         )

@@ -30,7 +30,7 @@ from gala_worker.environments.pool.calls import DECLARATION, CallHistory, descri
 from gala_worker.environments.pool.failures import ProcessFailure
 from gala_worker.environments.pool.journal import Journal
 from gala_worker.environments.pool.process import Limits, Request, SimulatorProcess
-from gala_worker.environments.pool.supervisor import CHECK_SECONDS, Supervisor
+from gala_worker.environments.pool.supervisor import CHECK_SECONDS, PoolSupervisor
 from gala_worker.environments.pool.worker import Layout, StepDetails, create, encode
 
 MAX_SUSPECTS: Final = 16
@@ -109,7 +109,7 @@ class PooledSimulators:
         if has_vector_entry(environment, import_seed) and environment.processes is None:
             count = 1
         threads = environment.threads_per_process
-        self._supervisor = Supervisor(limits, threads=threads, on_wait=on_wait, on_restart=self._report_restart)
+        self._supervisor = PoolSupervisor(limits, threads=threads, on_wait=on_wait, on_restart=self._report_restart)
         self._on_restart, self._penalty, self._resets_at_once, self._keeps_last = (
             on_restart,
             limits.penalty,

@@ -25,7 +25,7 @@ MAX_LOGGED: Final = 1000
 """The distinct log lines that are remembered, so as not to repeat them."""
 
 
-class Supervisor:
+class PoolSupervisor:
     """Owns some `SimulatorProcess`es. Not thread-safe."""
 
     def __init__(

@@ -60,12 +60,8 @@ class ReplayStore:
         task: str | None,
     ) -> None:
         """`convert` is applied to the steps that are loaded."""
-        self._run_dir, self._rank, self._counters, self._buffer = (
-            setup.learner_dir.parent,
-            setup.me.rank,
-            counters,
-            buffer,
-        )
+        self._run_dir, self._rank = setup.learner_dir.parent, setup.me.rank
+        self._counters, self._buffer = counters, buffer
         self._spaces, self._sources, self._convert = json.loads(json.dumps(spaces)), sources, convert
         self._drops = setup.plan.spec.hyperparameters.drop_stale_steps
         self.learners, self.given_up = setup.plan.spec.learners, {*setup.plan.given_up} - {self._rank}
