@@ -14,7 +14,7 @@ from gala import cli, names, spec
 from gala.hosts import credentials
 from gala.plan import plan
 from gala_worker.results.archive import Archive
-from gala_worker.results.server import ResultsServer, ResultsStatus
+from gala_worker.results.server import PipelineStatus, ResultsServer
 from gala_worker.system.network.access import Access
 from gala_worker.system.network.certificate import RunCertificate
 from gala_worker.system.network.loop_thread import LoopThread
@@ -43,7 +43,7 @@ class Run:
         self.model_file.parent.mkdir(parents=True)
         self.model_file.write_bytes(self.model)
         credentials.provide(self.folder / ".tls")
-        self.results = ResultsStatus(plan(spec.parse(document), uid=self.uid))
+        self.results = PipelineStatus(plan(spec.parse(document), uid=self.uid))
         card = {"globalSteps": 256, "averaged": [0, 1], "learners": 2, "evaluation": {"greedy": {"meanReturn": 9.5}}}
         self.results.mark_ready(card, hashlib.sha256(self.model).hexdigest(), Archive(self.folder))
 

@@ -1,8 +1,10 @@
 """The folders named operator/ and worker/ must never get in the way of Python, and each side runs without the other."""
 
 import operator
+import re
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -28,6 +30,13 @@ def test_operator_is_the_standard_library_s() -> None:
 def test_a_source_root_is_no_package(folder: str) -> None:
     assert (ROOT / folder).is_dir()
     assert not (ROOT / folder / "__init__.py").exists()
+
+
+def test_no_two_classes_share_a_name() -> None:
+    files = (file for folder in ("common", "operator", "worker") for file in (ROOT / folder).rglob("*.py"))
+    texts = (file.read_text() for file in files if "_pb2" not in file.name)
+    counts = Counter(name for text in texts for name in re.findall(r"^class (\w+)", text, re.MULTILINE))
+    assert [name for name, count in counts.items() if count > 1] == []
 
 
 @pytest.mark.slow

@@ -48,7 +48,7 @@ from gala.support import safe_json
 from gala.support.installation import installed_version
 from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.checkpointing.frozen_weights import ROUNDING
-from gala_worker.checkpointing.model_file import Model
+from gala_worker.checkpointing.model_file import StoredModel
 from gala_worker.checkpointing.related_models import RelatedModels, count_trained_steps
 from gala_worker.environments import hash_order
 from gala_worker.evaluation.final.delivery import Delivery
@@ -166,7 +166,7 @@ def _set_notices(card: dict[str, Any], notices: Sequence[Notice]) -> None:
     card |= {MESSAGES: written[MESSAGES], KINDS: written.get(KINDS, [Kind.GENERAL.value] * len(written[MESSAGES]))}
 
 
-def _check_frozen_weights(models: Mapping[int, Model], average: Mapping[str, Tensor]) -> str:
+def _check_frozen_weights(models: Mapping[int, StoredModel], average: Mapping[str, Tensor]) -> str:
     """Return the error if weights that a learner has kept frozen are not those of the average; else ""."""
     if len({model.frozen and model.frozen.sha256 for model in models.values()}) == 1:
         return ""
@@ -247,7 +247,7 @@ def _model_path(run_dir: Path, rank: int) -> Path:
     return run_dir / names.learner_directory(rank) / names.FINAL_DIRECTORY / names.MODEL_FILE
 
 
-def load_models(run_dir: Path, plan: RunPlan, schema: Schema, progress: Progress) -> dict[int, Model]:
+def load_models(run_dir: Path, plan: RunPlan, schema: Schema, progress: Progress) -> dict[int, StoredModel]:
     """Load the learners' final models by rank. Each model that cannot be averaged is reported to `progress`.
 
     Raises:
@@ -259,9 +259,9 @@ def load_models(run_dir: Path, plan: RunPlan, schema: Schema, progress: Progress
 
 def _select_models(
     run_dir: Path, plan: RunPlan, schema: Schema, progress: Progress
-) -> tuple[dict[int, Model], RelatedModels]:
+) -> tuple[dict[int, StoredModel], RelatedModels]:
     """Return each learner's last model, and the choice among them."""
-    models: dict[int, Model] = {}
+    models: dict[int, StoredModel] = {}
     for rank in plan.stateful_ranks:
         path = _model_path(run_dir, rank)
         if not path.exists():
@@ -293,7 +293,7 @@ def _select_models(
     return models, related
 
 
-def _load_later_checkpoint(run_dir: Path, rank: int, schema: Schema, final: Model | None) -> Model | None:
+def _load_later_checkpoint(run_dir: Path, rank: int, schema: Schema, final: StoredModel | None) -> StoredModel | None:
     """Return the model in a rank's newest checkpoint, if that has a history and is ahead of its `final` model."""
     directory = run_dir / names.learner_directory(rank) / names.CHECKPOINTS_DIRECTORY
     steps = count_trained_steps(final.record) if final else 0
@@ -308,7 +308,7 @@ def _load_later_checkpoint(run_dir: Path, rank: int, schema: Schema, final: Mode
 
 
 def make_card(
-    plan: RunPlan, models: dict[int, Model], schema_hash: str, results: dict[Mode, EvaluationResult]
+    plan: RunPlan, models: dict[int, StoredModel], schema_hash: str, results: dict[Mode, EvaluationResult]
 ) -> dict[str, Any]:
     """Return the content of final/card.json: the model's origin, package versions and scores."""
     title = scores.atari_title(plan.spec.environment.id)
@@ -368,7 +368,7 @@ def _print(line: dict[str, Any]) -> None:
     sys.stdout.flush()
 
 
-def _validate_record(model: Model, path: Path) -> Model:
+def _validate_record(model: StoredModel, path: Path) -> StoredModel:
     """Return `model`, or raise `CheckpointError` if its steps or its training time are invalid."""
     for key, value in (("globalSteps", _steps(model)), ("wallSeconds", _wall_seconds(model))):
         if value is None or value < 0:
@@ -377,11 +377,11 @@ def _validate_record(model: Model, path: Path) -> Model:
     return model
 
 
-def _steps(model: Model) -> int | None:
+def _steps(model: StoredModel) -> int | None:
     return safe_json.count(model.record.get("globalSteps", 0))
 
 
-def _wall_seconds(model: Model) -> float | None:
+def _wall_seconds(model: StoredModel) -> float | None:
     return safe_json.number(model.record.get("wallSeconds", 0.0))
 
 

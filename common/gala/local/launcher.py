@@ -37,7 +37,7 @@ from gala.hosts import protocol, requeue
 from gala.local import completion, preparation
 from gala.local.admission import admit, amend, foreign_directory_error, with_defaults_of_plan
 from gala.local.debug import shrink
-from gala.local.hosts.listener import Listen, Listener
+from gala.local.hosts.listener import Listen, ListeningSocket
 from gala.local.session_state import CallbackError, Commands, LauncherIntervals, LaunchOptions, LaunchSession
 from gala.local.stored_run import StoredRun
 from gala.local.watch import WatchLoop
@@ -141,7 +141,7 @@ def start(
             run = shrink(run) if debug else run
             environment = _merge_environments(packed.environment, environment or {})
             if listen is not None:
-                listener = Listener(listen, directory, run.spec, relative_to)
+                listener = ListeningSocket(listen, directory, run.spec, relative_to)
                 own_learners = len(listener.blocks.first)
                 environment |= protocol.build_environment(directory.path, run.spec, list(listener.blocks.first))
         uid = "" if stored is None else stored.uid

@@ -25,7 +25,7 @@ from gala.local.admission import Admission
 from gala.local.debug import InProcessWorker, find_rank
 from gala.local.energy import EnergyMeter
 from gala.local.forks import RUN_MODULE, ForkServer
-from gala.local.hosts.listener import Listener
+from gala.local.hosts.listener import ListeningSocket
 from gala.local.monitor import RunMonitor
 from gala.local.process import WorkerProcess
 from gala.local.stored_run import StoredRun
@@ -95,7 +95,7 @@ class LaunchOptions:
     next_steps: bool = True
     files: Mapping[str, bytes] = field(default_factory=dict)
     stored: StoredRun | None = None
-    listener: Listener | None = None
+    listener: ListeningSocket | None = None
     debug: bool = False
     debugs_ring: bool = False
     advice: Sequence[str] = ()

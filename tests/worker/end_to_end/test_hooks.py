@@ -21,7 +21,7 @@ from gala.spec import Tracking
 from gala_worker.learner import worker
 from gala_worker.results import pipeline
 from gala_worker.results.download import DownloadTimeouts
-from gala_worker.results.server import ResultsStatus
+from gala_worker.results.server import PipelineStatus
 from local_run import a_run
 from ports import free_ports
 from scripted_server import Response, serve
@@ -165,7 +165,7 @@ def test_in_a_cluster_each_learner_reports_itself_and_the_results_pod_ends_the_r
 
     assert harness.run(end_after_the_notice, hold=1)
     monkeypatch.setattr(pipeline, "_collect", lambda *arguments: {})
-    assert pipeline.make_result(tmp_path / "led", made, ResultsStatus(made), DownloadTimeouts())
+    assert pipeline.make_result(tmp_path / "led", made, PipelineStatus(made), DownloadTimeouts())
     learner, results = (
         read_wandb_records(*tmp_path.glob(f"gala-uid-1/{label}/wandb/offline-*/*.wandb"))
         for label in ("learner-0", "results")

@@ -20,7 +20,7 @@ from gala_worker.pod.files import FilesServer
 from gala_worker.results import pipeline
 from gala_worker.results.download import copy_result, download_all
 from gala_worker.results.hosted import HostedResults
-from gala_worker.results.server import ResultsServer, ResultsStatus
+from gala_worker.results.server import PipelineStatus, ResultsServer
 from gala_worker.system.config import ResultsConfig
 from gala_worker.system.network.access import Access
 from gala_worker.system.network.certificate import RunCertificate
@@ -62,7 +62,7 @@ def serving(run, server):
 
 
 def test_without_the_token_only_health_status_and_metrics_answer(run, access, tmp_path):
-    results = ResultsServer(f"{POD_IP}:0", ResultsStatus(run.plan), access=access)
+    results = ResultsServer(f"{POD_IP}:0", PipelineStatus(run.plan), access=access)
     files = FilesServer(f"{POD_IP}:0", Downloads(run.learners[0].directory), access)
     refused = set()
     with serving(run, results), serving(run, files):

@@ -31,7 +31,7 @@ from gala.run_folder.rundir import RunDirectory
 from gala_worker import evaluate
 from gala_worker.results import pipeline
 from gala_worker.results.archive import Archive
-from gala_worker.results.server import ResultsServer, ResultsStatus
+from gala_worker.results.server import PipelineStatus, ResultsServer
 from gala_worker.system.config import ResultsConfig
 from gala_worker.system.network.access import Access
 from gala_worker.system.network.loop_thread import LoopThread
@@ -56,7 +56,7 @@ def no_server_outlives_its_test(monkeypatch: pytest.MonkeyPatch) -> Iterator[Non
         loops.append(LoopThread(name))
         return loops[-1]
 
-    def make_server(address: str, results: ResultsStatus, released: None, access: Access) -> ResultsServer:
+    def make_server(address: str, results: PipelineStatus, released: None, access: Access) -> ResultsServer:
         servers.append(ResultsServer(address, results, released, access))
         return servers[-1]
 

@@ -22,7 +22,7 @@ from gala.spec import Storage
 from gala_worker.checkpointing import model_file
 from gala_worker.results import pipeline, report_process, storing
 from gala_worker.results.hosted import HostedResults
-from gala_worker.results.server import ResultsServer, ResultsStatus
+from gala_worker.results.server import PipelineStatus, ResultsServer
 from gala_worker.storage.learner import acquire_lease
 from pod_access import IN_POD
 from storage_link import open_link
@@ -77,7 +77,7 @@ def test_the_result_is_ready_only_after_an_outage_and_the_learners_last_uploads(
     monkeypatch.setattr(run.learners[1].server, "_status", lambda: status)
     (run.directory / "code").mkdir()
     (run.directory / "code" / "ab12.tar.gz").write_bytes(b"bundle")
-    results = ResultsStatus(run.plan)
+    results = PipelineStatus(run.plan)
     link.is_cut = True
     with ThreadPoolExecutor(1) as pool:
         done = pool.submit(pipeline.make_result, run.directory, run.plan, results, QUICK)
@@ -102,7 +102,7 @@ def test_the_result_is_ready_only_after_an_outage_and_the_learners_last_uploads(
 
     # A pod that replaces this one makes no other model.
     monkeypatch.setattr(pipeline, "finalize", None)
-    again = ResultsStatus(run.plan)
+    again = PipelineStatus(run.plan)
     assert pipeline.make_result(tmp_path / "replacement", run.plan, again, QUICK)
     assert again.status() == ready
     assert run.store.read("learner-2/metrics.jsonl") == (run.learners[2].directory / "metrics.jsonl").read_bytes()
@@ -114,13 +114,13 @@ def test_a_stored_result_is_replaced_if_the_learners_have_trained_on(run, tmp_pa
     (tmp_path / "first").mkdir()
     for learner in run.learners:
         learner.hold()
-    assert pipeline.make_result(tmp_path / "first", run.plan, ResultsStatus(run.plan), QUICK)
+    assert pipeline.make_result(tmp_path / "first", run.plan, PipelineStatus(run.plan), QUICK)
     first = json.loads(run.store.read("final/card.json"))
     for learner in run.learners[:2]:
         run.export(learner.directory, learner.rank, 2.0, run.make_plan("uid-1", steps=1100))
         learner.hold()
     run.learners[2].stop()  # its old model is stored
-    results = ResultsStatus(run.plan)
+    results = PipelineStatus(run.plan)
     assert pipeline.make_result(run.directory, run.plan, results, QUICK)
     card = json.loads(run.store.read("final/card.json"))
     assert (card["globalSteps"], card["averaged"], card) == (1100, [0, 1], results.status()["card"])
@@ -137,7 +137,7 @@ def test_the_stored_checkpoint_of_a_late_learner_that_trained_apart_can_be_the_f
     write_learner(late, run, 1, 1.0, {1: 900}, -251.0)
     with acquire_lease(run.store, run.plan, "learner-1", 1) as lease:
         store_folder(lease, late, prefix="learner-1")
-    results = ResultsStatus(run.plan)
+    results = PipelineStatus(run.plan)
     assert pipeline.make_result(run.directory, run.plan, results, QUICK)
     assert (results.status()["card"]["averaged"], results.status()["card"]["trainedApart"]) == ([1], [0, 2])
 
@@ -151,7 +151,7 @@ def test_a_lost_rank_is_not_awaited_its_old_model_is_left_out_and_it_stores_noth
     patient = replace(QUICK, learner_seconds=3600, lost_ranks=frozenset({1}))
     with acquire_lease(run.store, run.plan, "learner-1", 1) as lease:
         store_folder(lease, lost.directory, prefix="learner-1")
-        results = ResultsStatus(run.plan)
+        results = PipelineStatus(run.plan)
         assert pipeline.make_result(run.directory, run.plan, results, patient, incarnation=5)
         assert results.status()["card"]["averaged"] == [0, 2]
         with pytest.raises(SupersededError):
@@ -183,7 +183,7 @@ def test_a_learner_that_has_gone_is_read_from_the_storage_and_one_that_is_refuse
     for learner in run.learners[:2]:
         learner.hold()
     run.learners[2].stop()
-    results = ResultsStatus(run.plan)
+    results = PipelineStatus(run.plan)
     assert pipeline.make_result(run.directory, run.plan, results, QUICK)
     assert results.status()["card"]["averaged"] == [0, 1, 2]
     best = storage.download_model(run.store.uri, run.directory / "stored", best=True)
@@ -203,10 +203,10 @@ def test_a_pod_that_dies_of_the_report_has_stored_the_result_and_the_next_writes
     for learner in run.learners:
         learner.hold()
     with pytest.raises(SystemExit):
-        pipeline.make_result(run.directory, run.plan, ResultsStatus(run.plan), QUICK)
+        pipeline.make_result(run.directory, run.plan, PipelineStatus(run.plan), QUICK)
     stored = hash_model(storage.download_model(run.store.uri, run.directory / "stored"))
 
-    results = ResultsStatus(run.plan)
+    results = PipelineStatus(run.plan)
     assert pipeline.make_result(run.directory.with_name("replacement"), run.plan, results, QUICK)
     assert (results.status()["sha256"], len(attempts)) == (stored, 1)
 
@@ -218,7 +218,7 @@ def test_the_traces_are_stored_and_reach_a_replacement(run, monkeypatch):
     (run.directory / "final").mkdir(parents=True, exist_ok=True)
     card = {traces.SHA256: traces.write_traces(run.directory, episodes := [{"role": "worst"}])}
     for folder in (run.directory, run.directory.with_name("replacement")):
-        assert pipeline.make_result(folder, run.plan, ResultsStatus(run.plan), QUICK)
+        assert pipeline.make_result(folder, run.plan, PipelineStatus(run.plan), QUICK)
     with storage.copy_for_report(run.store.uri) as copy:
         assert traces.read_traces(copy, card) == traces.read_traces(folder, card) == episodes
 

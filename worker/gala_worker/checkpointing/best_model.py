@@ -24,7 +24,7 @@ from gala.errors import CheckpointError
 from gala.plan import RunPlan
 from gala.support.safe_json import number
 from gala_worker.checkpointing.frozen_weights import FrozenWeights, Source
-from gala_worker.checkpointing.model_file import Model, load_model, save_with_record
+from gala_worker.checkpointing.model_file import StoredModel, load_model, save_with_record
 from gala_worker.model.flat import FlatState, Schema
 
 log = logging.getLogger(__name__)
@@ -69,7 +69,7 @@ def save_if_better(
         )
 
 
-def find(run_dir: Path, plan: RunPlan, schema: Schema, built: Source = dict) -> Model | None:
+def find(run_dir: Path, plan: RunPlan, schema: Schema, built: Source = dict) -> StoredModel | None:
     """Return the run's best model so far, if any. Unusable files are skipped with a warning."""
     best = None
     for path in [*run_dir.glob(MODEL), *sorted(run_dir.glob(f"learner-*/{MODEL}"))]:
@@ -90,7 +90,7 @@ def is_published_whole(plan: RunPlan) -> bool:
 
 def publish(
     run_dir: Path, plan: RunPlan, schema: Schema, complete: Callable[[Mapping[str, Any]], dict[str, Any]] = dict
-) -> Model | None:
+) -> StoredModel | None:
     """Write the best model of a finished run to the run's best/ folder, and return it. `complete` adds to its record.
 
     Returns None if there is none or the write fails. A failure is only logged, so that the final model is still made.

@@ -69,7 +69,7 @@ _PICKLE_SUFFIXES: Final = (".pt", ".pth", ".bin", ".ckpt", ".pkl", ".zip")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Model:
+class StoredModel:
     """The content of a model file."""
 
     tensors: dict[str, Tensor]
@@ -88,7 +88,7 @@ class Model:
     frozen: Reference | None = None
     """The tensors that its learner has kept frozen, in the file or not."""
 
-    def complete(self, path: Path, built: Source = dict) -> Model:
+    def complete(self, path: Path, built: Source = dict) -> StoredModel:
         """Return the model of `path` with its frozen weights; see `Reference.find`. Raises: CheckpointError."""
         try:
             return replace(self, tensors=self.tensors | self.omitted.find(path, built)) if self.omitted else self
@@ -113,12 +113,14 @@ def make_record(plan: RunPlan, rank: int, counters: Counters, weight: float) -> 
     }
 
 
-def extract_model(found: LearnerCheckpoint, schema: Schema, order: Sequence[str], record: dict[str, Any]) -> Model:
+def extract_model(
+    found: LearnerCheckpoint, schema: Schema, order: Sequence[str], record: dict[str, Any]
+) -> StoredModel:
     """Return the parameters of a checkpoint of this schema. `order` has the names of the tensors in its vector."""
     shapes = dict(zip(schema.names, map(torch.Size, schema.shapes), strict=True))
     parts = torch.split(found.tensors[VECTOR], [shapes[name].numel() for name in order])
     tensors = {name: part.view(shapes[name]) for name, part in zip(order, parts, strict=True)}
-    return Model(tensors=tensors, schema_hash=found.schema_hash, spec={}, record=record)
+    return StoredModel(tensors=tensors, schema_hash=found.schema_hash, spec={}, record=record)
 
 
 def export_model(
@@ -231,11 +233,11 @@ def without_secrets(spec: RunSpec) -> dict[str, Any]:
     return dict(hide_credentials(spec.model_dump(mode="json", by_alias=True, exclude={"worker": worker})))
 
 
-def load_model(path: Path, schema: Schema | None = None, built: Source = dict) -> Model:
+def load_model(path: Path, schema: Schema | None = None, built: Source = dict) -> StoredModel:
     """Read a model with its frozen weights, and check its tensors against `schema` if that is given.
 
     Raises:
-        CheckpointError: as `read_model` and `Model.complete`, or it has another schema.
+        CheckpointError: as `read_model` and `StoredModel.complete`, or it has another schema.
     """
     model = read_model(path).complete(path, built)
     if schema is not None and (difference := schema.describe_mismatch(model.tensors)):
@@ -245,7 +247,7 @@ def load_model(path: Path, schema: Schema | None = None, built: Source = dict) -
     return model
 
 
-def read_model(path: Path) -> Model:
+def read_model(path: Path) -> StoredModel:
     """Read a model file alone, without the frozen weights that it may leave out.
 
     Raises:
@@ -273,7 +275,7 @@ def read_model(path: Path) -> Model:
     if (name := files.find_non_finite(tensors)) is not None:
         raise CheckpointError(f"{path} holds values that are not finite numbers, in {name} ({tensors[name].dtype})")
     spec, record = (part if isinstance(part, dict) else {} for part in (spec, record))
-    return Model(
+    return StoredModel(
         tensors=tensors,
         schema_hash=metadata.get("schema", ""),
         spec=spec,
@@ -404,7 +406,7 @@ def _load_own_weights(path: str, flat: FlatState, policy: Policy) -> None:
         raise CheckpointError(f"{path} {error}") from error
 
 
-def check_correction(path: str, model: Model, here: ModelDescription) -> None:
+def check_correction(path: str, model: StoredModel, here: ModelDescription) -> None:
     """Refuse a correction of a controller for other action bounds or another reach. Raises: CheckpointError."""
     there = model.description
     if there is None or safe_json.at(model.spec, "environment", "controller", "correction") is not True:

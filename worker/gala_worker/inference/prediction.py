@@ -402,7 +402,7 @@ def _get_spaces(env: Any) -> EnvironmentSpaces:
     return spaces
 
 
-def _read_spec(path: Path, model: model_file.Model) -> RunSpec:
+def _read_spec(path: Path, model: model_file.StoredModel) -> RunSpec:
     document = {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "model"}, "spec": model.spec}
     try:
         return specs.parse(document, unknown="ignore").spec.with_conventions(model.conventions)
@@ -411,7 +411,7 @@ def _read_spec(path: Path, model: model_file.Model) -> RunSpec:
 
 
 def _compare_spaces(
-    path: Path, model: model_file.Model | None, here: ModelDescription, env: Any, *, is_raw: bool = False
+    path: Path, model: model_file.StoredModel | None, here: ModelDescription, env: Any, *, is_raw: bool = False
 ) -> None:
     """Refuse other action bounds than the model's, and warn of other layouts, which may still suit it."""
     there = (model.description if model else None) or ModelDescription()

@@ -15,7 +15,7 @@ from typing import Any
 from gala.formats import worker_status
 from gala.plan import RunPlan
 from gala.storage import StorageRefusedError
-from gala_worker.results.server import ResultsStatus
+from gala_worker.results.server import PipelineStatus
 from gala_worker.system.network.access import NOBODY, Access
 
 log = logging.getLogger(__name__)
@@ -28,7 +28,7 @@ class HostedResults:
         self._plan = plan
         self._run_dir = run_dir
         self._access = access
-        self._results = ResultsStatus(plan)
+        self._results = PipelineStatus(plan)
         self._thread: threading.Thread | None = None
         self._has_crashed = False
 

@@ -30,7 +30,7 @@ from gala_worker.environments.creation.registry import count_within_pod
 from gala_worker.finalize import finalize
 from gala_worker.results.archive import Archive
 from gala_worker.results.download import UNFINISHED, DownloadTimeouts, copy_result, download_all
-from gala_worker.results.server import ResultsServer, ResultsStatus
+from gala_worker.results.server import PipelineStatus, ResultsServer
 from gala_worker.results.storing import ResultsStorage
 from gala_worker.storage.run_files import make_document
 from gala_worker.system import files
@@ -74,7 +74,7 @@ def serve_result(
     plan = plan_file.read(config.plan_file)
     run_dir = config.output_dir
     files.make_directory(run_dir)
-    results = ResultsStatus(plan)
+    results = PipelineStatus(plan)
     loop = LoopThread("results-http")
     loop.run(ResultsServer(listen, results, released, config.access).start())
     if copy_from is not None:
@@ -97,7 +97,7 @@ def serve_result(
 def make_result(
     run_dir: Path,
     plan: RunPlan,
-    results: ResultsStatus,
+    results: PipelineStatus,
     timeouts: DownloadTimeouts,
     *,
     is_complete: bool = False,
@@ -143,7 +143,7 @@ def _report_to_trackers(run_dir: Path, plan: RunPlan) -> None:
 def _make_model(
     run_dir: Path,
     plan: RunPlan,
-    results: ResultsStatus,
+    results: PipelineStatus,
     timeouts: DownloadTimeouts,
     stored: ResultsStorage | None,
     access: Access,
@@ -203,7 +203,7 @@ def _has_same_comparison(card: dict[str, Any], plan: RunPlan) -> bool:
 def _collect(
     run_dir: Path,
     plan: RunPlan,
-    results: ResultsStatus,
+    results: PipelineStatus,
     timeouts: DownloadTimeouts,
     stored: ResultsStorage | None,
     access: Access,

@@ -31,7 +31,7 @@ from gala_worker.system.network.http_server import WorkerServer
 log = logging.getLogger(__name__)
 
 
-class ResultsStatus:
+class PipelineStatus:
     """The progress and outcome of the results pipeline. Written by the pipeline's thread, read by the server."""
 
     def __init__(self, plan: RunPlan) -> None:
@@ -89,10 +89,10 @@ class ResultsStatus:
 
 
 class ResultsServer(WorkerServer):
-    """Serves one `ResultsStatus`."""
+    """Serves one `PipelineStatus`."""
 
     def __init__(
-        self, address: str, results: ResultsStatus, released: threading.Event | None = None, access: Access = NOBODY
+        self, address: str, results: PipelineStatus, released: threading.Event | None = None, access: Access = NOBODY
     ) -> None:
         """`released` is set by POST /release."""
         super().__init__(address, access)

@@ -24,7 +24,7 @@ from gala.spec.checks.former_defaults import list_changed_defaults
 from gala.support.safe_json import at, count, json_file
 from gala_worker.checkpointing import best_model
 from gala_worker.results.report_process import write_report
-from gala_worker.results.server import ResultsStatus
+from gala_worker.results.server import PipelineStatus
 from gala_worker.storage import peers, run_files
 from gala_worker.storage.learner import FLUSHED, acquire_lease, open_run_store
 
@@ -51,7 +51,7 @@ _BEST_RECORD: Final = re.compile(rf"(learner-\d+/)?{re.escape(run_files.BEST_REC
 class ResultsStorage:
     """The storage of a run whose learners have finished. Methods may raise StorageRefusedError or SupersededError."""
 
-    def __init__(self, plan: RunPlan, run_dir: Path, results: ResultsStatus, incarnation: int | None) -> None:
+    def __init__(self, plan: RunPlan, run_dir: Path, results: PipelineStatus, incarnation: int | None) -> None:
         self._incarnation = incarnation
         self._plan = plan
         self._run_dir = run_dir

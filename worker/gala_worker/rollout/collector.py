@@ -74,7 +74,7 @@ class Collector:
         """The inputs [B, ...] of the next step, which that step may overwrite."""
         self._stores_observations = stepper.records or bool(stepper.observer or stepper.cache.numpy_mlp)
         self._buffers: dict[str, Any] = {"starts": np.ones((shape[0] + 1, shape[1]), np.bool_)}
-        """[T + 1, B, ...]: the starts, the observations and the fields of `Choice`, as far as they are needed."""
+        """[T + 1, B, ...]: the starts, the observations and the fields of `ActionChoice`, as far as they are needed."""
         self._lengths: npt.NDArray[np.intp] | None = None
         """The steps in each column of the last segment; None unless the actions after it have been chosen."""
         self._last: Rollout | None = None

@@ -14,7 +14,7 @@ from gala.algorithms import ALGORITHMS
 from gala.display.table import ACTIVE_STATES, LearnerRow, RunSnapshot
 from gala.errors import HostsLostError, RunError
 from gala.hosts import credentials, slurm
-from gala.local.hosts.listener import Listener, is_routable
+from gala.local.hosts.listener import ListeningSocket, is_routable
 from gala.local.hosts.server import LeaderServer
 from gala.local.hosts.table import HostTable, RemoteWorker, describe_absence, describe_ranks
 from gala.local.status import PolledStatus
@@ -37,7 +37,7 @@ class Leader:
 
     def __init__(
         self,
-        listener: Listener,
+        listener: ListeningSocket,
         directory: RunDirectory,
         *,
         files: Mapping[str, bytes],

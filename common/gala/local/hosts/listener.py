@@ -37,7 +37,7 @@ class Listen:
     group: slurm.Group | None = None
 
 
-class Listener:
+class ListeningSocket:
     """A listening socket, which nobody answers yet."""
 
     def __init__(self, listen: Listen, directory: RunDirectory, spec: RunSpec, file: Path | None) -> None:

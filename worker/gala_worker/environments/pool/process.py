@@ -65,7 +65,7 @@ Maker = Callable[..., VectorSimulators]
 """Creates the simulators of a process from the keyword `seed`."""
 
 
-class Request(NamedTuple):
+class EncodedRequest(NamedTuple):
     """An encoded request."""
 
     command: Command
@@ -78,15 +78,15 @@ class Request(NamedTuple):
     """For a caller that waits for several processes, one of which may restart after its answer."""
     text: str = ""
     """A callback's call, as the log shows it."""
-    fallback: Request | None = None
+    fallback: EncodedRequest | None = None
     """Sent next if this one raises."""
 
 
-def _append_setting(setup: dict[Hashable, Request], key: Hashable, request: Request) -> None:
+def _append_setting(setup: dict[Hashable, EncodedRequest], key: Hashable, request: EncodedRequest) -> None:
     """Append a request, and drop the one that had its key. A `set_attr` stays while a later call may have read it."""
     if request.command != "set_attr":
         setup.pop(key, None)
-    kept: dict[Hashable, Request] = {}
+    kept: dict[Hashable, EncodedRequest] = {}
     overwritten: set[str] = set()
     for own_key, each in reversed([*setup.items(), (key, request)]):
         if each.command != "set_attr":
@@ -125,9 +125,9 @@ class SimulatorProcess:
         self.budget = RestartBudget(owner.limits.max_restarts)
         self._state: Literal["stopped", "running", "ending", "resting"] = "stopped"
         self._connection: Connection[Any, Any] | None = None
-        self._queue: deque[Request] = deque()
+        self._queue: deque[EncodedRequest] = deque()
         """The unanswered requests. While the process is running, the first has been sent."""
-        self._setup: tuple[dict[Hashable, Request], ...] = {}, {}
+        self._setup: tuple[dict[Hashable, EncodedRequest], ...] = {}, {}
         """The requests that give a new process the state of the last: those before its first reset, and after it."""
         self.make, self.first_seed = make, seed
         self.description: Description
@@ -181,7 +181,7 @@ class SimulatorProcess:
             self._queue.append(self._request_creation())
             self._launch()
 
-    def submit(self, request: Request) -> None:
+    def submit(self, request: EncodedRequest) -> None:
         """Queue a request. A `set_attr` replaces one of the same name that is still waiting."""
         self.start()
         if request.command == "set_attr" and request.on_result is None:
@@ -198,13 +198,13 @@ class SimulatorProcess:
     def reset(self, seed: int) -> None:
         """Queue a reset, whose result will be `first`."""
         self._seed = seed
-        self.submit(Request("reset", encode("reset", seed)))
+        self.submit(EncodedRequest("reset", encode("reset", seed)))
 
     def skip_seeds(self, count: int) -> None:
         """Give later processes the seeds that they would have after `count` further failures."""
         self._failures += count
 
-    def remember(self, request: Request, key: Hashable, *, after_reset: bool) -> None:
+    def remember(self, request: EncodedRequest, key: Hashable, *, after_reset: bool) -> None:
         """Repeat a request in every later process, after the others and in place of an earlier one with its key.
 
         The first reset may depend on a setting that preceded it, so the new value precedes it too, unless it would
@@ -350,25 +350,25 @@ class SimulatorProcess:
         self._failures += self.is_lost or failure is None or failure.kind != "outage"
         self._queue = self._plan_restart()
 
-    def _plan_restart(self) -> deque[Request]:
+    def _plan_restart(self) -> deque[EncodedRequest]:
         """Return the requests for the next process: the setup, a reset, and those that a caller waits for."""
         before, after = self._setup
         requests = [self._request_creation(), *before.values()]
         if after:  # the last reset then starts episodes with these settings
             requests += [
-                Request("apply", encode("apply", VectorSimulators.reset, self._derive_seed(1))),
+                EncodedRequest("apply", encode("apply", VectorSimulators.reset, self._derive_seed(1))),
                 *after.values(),
             ]
         if self.first is not None or any(each.command == "reset" for each in self._queue):
             # The creation may include a reset, which this one takes over if no setting lies between them.
             has_settings = any(each.key for each in requests)
             seed = self._derive_seed(2 if has_settings else 0) if self._failures else self._seed
-            requests.append(Request("reset", encode("reset", seed)))
+            requests.append(EncodedRequest("reset", encode("reset", seed)))
         return deque([*requests, *(each for each in self._queue if each.on_result is not None)])
 
-    def _request_creation(self) -> Request:
+    def _request_creation(self) -> EncodedRequest:
         seed = self._derive_seed(0) if self._failures else self.first_seed
-        return Request("create", encode("create", partial(self.make, seed=seed)))
+        return EncodedRequest("create", encode("create", partial(self.make, seed=seed)))
 
     def _derive_seed(self, use: int) -> int:
         """Return a seed for the present process. An earlier one would repeat its episodes, and perhaps its fault."""

@@ -14,7 +14,7 @@ import numpy.typing as npt
 from gala.spec import RunSpec
 from gala_worker.environments.base import Episode, Flags, Observations, Transition, WithoutAttributes
 from gala_worker.environments.creation.registry import with_simulator_seed, with_task
-from gala_worker.environments.pool.process import Limits, Request
+from gala_worker.environments.pool.process import EncodedRequest, Limits
 from gala_worker.environments.pool.supervisor import PoolSupervisor
 from gala_worker.environments.pool.worker import create, encode
 from gala_worker.environments.vector import VectorSimulators
@@ -76,14 +76,14 @@ class RemoteSimulator(WithoutAttributes):
 
     def apply_to_one(self, function: Callable[..., T], *arguments: Any) -> T:
         """Return `function(simulators, *arguments)`, which is called in the simulator's process."""
-        self._process.submit(Request("apply", encode("apply", function, *arguments)))
+        self._process.submit(EncodedRequest("apply", encode("apply", function, *arguments)))
         self._wait()
         result: T = self._process.result
         return result
 
     def step(self, actions: npt.NDArray[Any] | None, controlled: Flags | None = None) -> Transition:
         """See `VectorSimulators.step`."""
-        self._process.submit(Request("play", encode("play", actions, controlled)))
+        self._process.submit(EncodedRequest("play", encode("play", actions, controlled)))
         self._wait()
         step: Transition
         step, episodes = self._process.result

@@ -29,9 +29,9 @@ from gala_worker.environments.creation.registry import CLOSE_SECONDS, has_vector
 from gala_worker.environments.pool.calls import DECLARATION, CallHistory, describe_call
 from gala_worker.environments.pool.failures import ProcessFailure
 from gala_worker.environments.pool.journal import Journal
-from gala_worker.environments.pool.process import Limits, Request, SimulatorProcess
+from gala_worker.environments.pool.process import EncodedRequest, Limits, SimulatorProcess
 from gala_worker.environments.pool.supervisor import CHECK_SECONDS, PoolSupervisor
-from gala_worker.environments.pool.worker import Layout, StepDetails, create, encode
+from gala_worker.environments.pool.worker import StepDetails, StepLayout, create, encode
 
 MAX_SUSPECTS: Final = 16
 """In a larger batch, a failure says too little about any one row."""
@@ -39,7 +39,7 @@ Rows = slice | npt.NDArray[np.intp]
 """Some of the B rows, in ascending order."""
 _Result = TypeVar("_Result")
 _LOST: Final = [[True], [False], [False], [True]]
-"""The flags of a row that has made no step and begins an episode; see `Layout.view`."""
+"""The flags of a row that has made no step and begins an episode; see `StepLayout.view`."""
 
 
 class Restart(NamedTuple):
@@ -188,13 +188,13 @@ class PooledSimulators:
         return np.concatenate([_get_first_rows(member) for member in self._members])
 
     def _share_memory(self, rows: Observations) -> None:
-        layout = Layout(rows.shape, rows.dtype)
+        layout = StepLayout(rows.shape, rows.dtype)
         self._memory = heap.Arena(layout.num_bytes)  # in /dev/shm if that has room, and in no process's name
         self._rewards, self._flags, self._observations = layout.view(self._memory.buffer)
         for member in self._members:
             for request in (
-                Request("share", encode("share", layout, member.rows), descriptor=self._memory.fd),
-                Request("journal", encode("journal"), descriptor=member.journal.file.fileno()),
+                EncodedRequest("share", encode("share", layout, member.rows), descriptor=self._memory.fd),
+                EncodedRequest("journal", encode("journal"), descriptor=member.journal.file.fileno()),
             ):
                 member.process.remember(request, request.command, after_reset=False)
                 member.process.submit(request)
@@ -215,7 +215,7 @@ class PooledSimulators:
             if not process.is_lost:  # as bytes, since pickling an array takes much longer
                 member.requests += 1
                 process.submit(
-                    Request("step", encode("step", member.requests, own.tobytes(), own.dtype.char, own.shape))
+                    EncodedRequest("step", encode("step", member.requests, own.tobytes(), own.dtype.char, own.shape))
                 )
             elif process.is_ready:  # the actions were chosen for episodes that no longer exist
                 self._end_step(member)
@@ -363,9 +363,11 @@ class PooledSimulators:
     def call(self, name: str, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
         """See `Simulators.call`, and `calls` for the keyword `DECLARATION`. It waits for steps and restarts."""
         declared, after_reset = kwargs.pop(DECLARATION, None), self._memory is not None
-        request = Request("call", encode("call", name, args, kwargs), name, text=describe_call(name, args, kwargs))
+        request = EncodedRequest(
+            "call", encode("call", name, args, kwargs), name, text=describe_call(name, args, kwargs)
+        )
 
-        def on_result(process: SimulatorProcess, request: Request, own: tuple[Any, ...]) -> None:
+        def on_result(process: SimulatorProcess, request: EncodedRequest, own: tuple[Any, ...]) -> None:
             if (key := self._calls.choose_key(name, bool(args or kwargs), declared, own)) is not None:
                 process.remember(request, key, after_reset=after_reset)
 
@@ -375,7 +377,7 @@ class PooledSimulators:
 
     def get_attr(self, name: str) -> tuple[Any, ...]:
         """See `Simulators.get_attr`. It waits for the steps and restarts in progress."""
-        requests = [Request("call", encode("call", name, (), {}), name)] * len(self._members)
+        requests = [EncodedRequest("call", encode("call", name, (), {}), name)] * len(self._members)
         return tuple(itertools.chain.from_iterable(self._ask(requests, lambda *result: None)))
 
     def set_attr(self, name: str, value: Any) -> None:
@@ -393,9 +395,9 @@ class PooledSimulators:
                 f"set_attr({name!r}): a list or tuple must hold one value for each of the {num} instances of "
                 f"{self._id}, got {len(value)}; to give all the same list, pass [value] * {num}"
             )
-        requests = [Request("set_attr", content, name) for content in contents]
+        requests = [EncodedRequest("set_attr", content, name) for content in contents]
 
-        def remember(process: SimulatorProcess, request: Request, result: None = None) -> None:
+        def remember(process: SimulatorProcess, request: EncodedRequest, result: None = None) -> None:
             process.remember(request, ("attribute", name), after_reset=self._memory is not None)
 
         if name in self._settable:
@@ -412,7 +414,7 @@ class PooledSimulators:
         It waits for no slow step while another process can answer. If that one fails, the next is asked too.
         """
         results: list[_Result] = []
-        request = Request("apply", encode("apply", function, *arguments), on_result=results.append)
+        request = EncodedRequest("apply", encode("apply", function, *arguments), on_result=results.append)
         asked: SimulatorProcess | None = None
         while not results:
             if asked is None or not asked.is_ready:
@@ -428,7 +430,9 @@ class PooledSimulators:
         for member in self._members:
             member.journal.file.close()
 
-    def _ask(self, requests: list[Request], on_result: Callable[[SimulatorProcess, Request, Any], None]) -> list[Any]:
+    def _ask(
+        self, requests: list[EncodedRequest], on_result: Callable[[SimulatorProcess, EncodedRequest, Any], None]
+    ) -> list[Any]:
         """Send a request to each process, and return the results. A stop interrupts it only after a while."""
         processes = self._supervisor.processes
         results: list[Any] = [None] * len(requests)

@@ -116,7 +116,7 @@ class Answer(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Layout:
+class StepLayout:
     """The arrays of one step of all B simulators, in one block of memory."""
 
     shape: tuple[int, ...]
@@ -282,7 +282,7 @@ class _Server:
                 self.close()
         return None
 
-    def _share(self, layout: Layout, rows: slice) -> None:
+    def _share(self, layout: StepLayout, rows: slice) -> None:
         descriptor = reduction.recv_handle(self._connection)
         rewards, flags, observations = layout.view(mmap.mmap(descriptor, layout.num_bytes))
         os.close(descriptor)

@@ -18,7 +18,7 @@ from gala.formats.notices import Kind, Notice, parse_notice
 from gala.plan import RunPlan
 from gala.scores import format_score
 from gala.support.safe_json import number
-from gala_worker.checkpointing.model_file import Model
+from gala_worker.checkpointing.model_file import StoredModel
 from gala_worker.evaluation.evaluators import evaluation_modes
 from gala_worker.evaluation.final import agreement, controller, verdict
 from gala_worker.evaluation.final.pairing import OnEpisode, play_pairs
@@ -59,7 +59,7 @@ class FinalScores:
         self._results: dict[Mode, EvaluationResult] = {}
         self._can_continue = True
 
-    def add(self, model: Model, best: Model | None, threads: int) -> list[Notice]:
+    def add(self, model: StoredModel, best: StoredModel | None, threads: int) -> list[Notice]:
         """Score the final `model`, and return the notices."""
         spec, endless_steps = self._spec, find_endless_steps(self._run_dir, self._plan)
         self._card |= controller.compare(spec, None, None, UNFINISHED)
@@ -72,7 +72,7 @@ class FinalScores:
             self._save()  # closing may hang
         return self._notices
 
-    def _add_models(self, process: EvaluationProcess, model: Model, best: Model | None) -> None:
+    def _add_models(self, process: EvaluationProcess, model: StoredModel, best: StoredModel | None) -> None:
         card, results = self._card, self._results
         for mode in evaluation_modes(self._spec):
             if (result := self._score(process, FINAL, mode, model)) is not None:
@@ -92,7 +92,9 @@ class FinalScores:
             if result and result.mean_return > final.mean_return:
                 card["best"] = {**best.record, "evaluation": result.document()}
 
-    def _score(self, process: EvaluationProcess, player: str, mode: Mode, model: Model) -> EvaluationResult | None:
+    def _score(
+        self, process: EvaluationProcess, player: str, mode: Mode, model: StoredModel
+    ) -> EvaluationResult | None:
         """Return a model's score; None after a failure, which the card then has."""
         if not self._can_continue:
             return None
@@ -122,7 +124,7 @@ class FinalScores:
     def _name(self, player: str, mode: Mode) -> str:
         return f"{player}, {mode}" if len(evaluation_modes(self._spec)) > 1 else player
 
-    def _play(self, process: EvaluationProcess, player: str, mode: Mode, model: Model) -> Results:
+    def _play(self, process: EvaluationProcess, player: str, mode: Mode, model: StoredModel) -> Results:
         """Play one pass; the first together with the controller. Raises: EvaluationFailed."""
         spec, seed = self._spec, evaluation_seed(self._plan)
         is_paired = (player, mode) == (FINAL, "greedy") and spec.environment.controller and not spec.trainer

@@ -10,7 +10,7 @@ from torch import Tensor
 
 from gala.spec import RunSpec
 from gala_worker.checkpointing import model_file
-from gala_worker.checkpointing.model_file import Model
+from gala_worker.checkpointing.model_file import StoredModel
 from gala_worker.checkpointing.related_models import RelatedModels, count_trained_steps
 
 MIN_LATE_SHARE: Final = 0.5
@@ -18,7 +18,11 @@ MIN_LATE_SHARE: Final = 0.5
 
 
 def choose_models(
-    spec: RunSpec, models: Mapping[int, Model], ranks: Collection[int], least_steps: Callable[[int], float], seed: int
+    spec: RunSpec,
+    models: Mapping[int, StoredModel],
+    ranks: Collection[int],
+    least_steps: Callable[[int], float],
+    seed: int,
 ) -> RelatedModels:
     """Choose the best group of those models that are up to date.
 
@@ -49,14 +53,14 @@ def choose_models(
     return related
 
 
-def average_models(models: Mapping[int, Model], ranks: Iterable[int]) -> dict[str, Tensor]:
+def average_models(models: Mapping[int, StoredModel], ranks: Iterable[int]) -> dict[str, Tensor]:
     """Return the mean of these ranks' tensors, weighted with push-sum."""
     kept = [models[rank] for rank in sorted(ranks)]
     return model_file.average([it.tensors for it in kept], [model_file.averaging_weight(it.record) for it in kept])
 
 
 def _choose_by_score(
-    spec: RunSpec, models: Mapping[int, Model], choices: Sequence[Iterable[int]], seed: int
+    spec: RunSpec, models: Mapping[int, StoredModel], choices: Sequence[Iterable[int]], seed: int
 ) -> list[int]:
     """Return the ranks whose average scores highest. The first choice wins a tie, or if an evaluation fails."""
     # Imported here because `gala.load` rarely needs a process.
