@@ -57,8 +57,6 @@ class Comparison:
 
     settings: Sequence[Setting]
     metrics: Mapping[str, str]
-    verdicts: Sequence[Sequence[str]]
-    """`comparison.name_best` for each environment that has a choice. The page shows the ranks instead."""
     missing: Sequence[str] = ()
     """The ids of the selected runs that their source does not have."""
 
@@ -112,16 +110,11 @@ def build_comparison(runs: Sequence[Compared], metric: str, x: str) -> Compariso
                 sampled_score=fmean(sampled) if sampled else None,
             )
         )
-    rankings = [comparison.rank_settings(by_index.values()) for by_index in scores.values()]
-    for by_index, ranks in zip(scores.values(), rankings, strict=True):
-        for place, standing, ranked in ranks:
+    for by_index in scores.values():
+        for place, standing, ranked in comparison.rank_settings(by_index.values()):
             index = next(index for index, each in by_index.items() if each is ranked)
             settings[index] = replace(settings[index], rank=place, standing=comparison.STANDINGS[standing])
-    return Comparison(
-        settings=settings,
-        metrics=_list_metrics([run.records for run in runs if run.records]),
-        verdicts=[comparison.name_best(ranks) for ranks in rankings if ranks],
-    )
+    return Comparison(settings=settings, metrics=_list_metrics([run.records for run in runs if run.records]))
 
 
 def _list_metrics(runs: Sequence[Run]) -> dict[str, str]:

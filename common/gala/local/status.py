@@ -179,7 +179,7 @@ def reported_total_steps(learner: SupervisedLearner, statuses: Mapping[int, Poll
 
 def build_row(learner: SupervisedLearner, polled: PolledStatus | None, now: float) -> LearnerRow:
     """Return a learner's table row, combining its phase in the supervisor with the worker's status."""
-    known: dict[str, Any] = {"rank": learner.plan.rank, "restarts": learner.total_restarts}
+    known: dict[str, Any] = {"rank": learner.plan.rank, "restarts": learner.restarts}
     if polled is None:
         return LearnerRow(state="starting" if learner.phase == "running" else learner.phase, **known)
     if learner.phase != "running":

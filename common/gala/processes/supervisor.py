@@ -56,7 +56,6 @@ class SupervisedLearner:
     """The time at which `backing off` ends."""
     restarts: int = 0
     """Restarts that count towards the backoff limit; see `SupervisorTimeouts.healthy`."""
-    total_restarts: int = 0
     last_line: str = ""
     """The `logged_cause` of its last exit."""
     terminated_at: float | None = None
@@ -192,7 +191,6 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
             return
         delay = min(self.timeouts.backoff_max, self.timeouts.backoff_base * 2.0 ** (failures.number - 1))
         learner.restarts = failures.number
-        learner.total_restarts += 1
         self.restarts[rank] = self.restarts.get(rank, 0) + 1
         learner.phase, learner.retry_at = "backing off", now + delay
         rest = self._describe_wait(rank)

@@ -20,8 +20,6 @@ from gala.scores import atari_title
 from gala.spec.environment import MAX_INFO_KEYS
 from gala.support.safe_json import mapping, text
 
-RECENT_RECORDS = 12
-"""The number of train records that count as recent: about a minute's worth."""
 _CLEAN_EXITS = frozenset({"finished", "stopped", "left"})
 """Events that mark a clean exit of a learner process."""
 
@@ -233,7 +231,6 @@ def _compute_learner_facts(
 ) -> LearnerFacts:
     last = learner.last
     mixes, skips = get_number(last, "gossip", "mixes"), get_number(last, "gossip", "skips")
-    recent = [get_number(record, worker_status.LATEST_RETURN) for record in learner.train[-RECENT_RECORDS:]]
     return LearnerFacts(
         rank=learner.rank,
         role=run.role(learner.rank),
@@ -241,7 +238,7 @@ def _compute_learner_facts(
         last=last,
         share=get_number(last, "steps") / total_steps if total_steps else math.nan,
         steps_per_second=compute_rate(learner, "steps"),
-        mean_return=next((value for value in reversed(recent) if not math.isnan(value)), math.nan),
+        mean_return=get_number(last, worker_status.LATEST_RETURN),
         mixing_share=mixes / (mixes + skips) if mixes + skips > 0 else math.nan,
         gossip_share=compute_rate(learner, "gossip", "seconds"),
         restarts=count_restarts(run, learner),

@@ -8,7 +8,7 @@ from __future__ import annotations
 import itertools
 import math
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from gala.formats.metric_records import RECENT_RETURN
@@ -63,16 +63,6 @@ class Series(NamedTuple):
     until: Sequence[float]
 
 
-def get_recent_return(record: Record) -> float:
-    """Return the mean return of the learner's share of the run's recent training episodes; NaN if there is none."""
-    return get_number(record, RETURN)
-
-
-def get_latest_return(record: Record) -> float:
-    """Return the training return that a run shows, which lags less."""
-    return get_number(record, LATEST_RETURN)
-
-
 def list_metrics(learners: Iterable[LearnerRecords]) -> dict[str, str]:
     """Return the titles of the metrics that the learners have recently recorded, by key. The return is always there."""
     records = [record for learner in learners for record in learner.train[-RECENT_GAPS:]]
@@ -85,7 +75,7 @@ def list_metrics(learners: Iterable[LearnerRecords]) -> dict[str, str]:
     return {
         key: title
         for key, title in (METRICS | custom).items()
-        if key == RETURN or not all(map(math.isnan, map(_make_reader(key), records)))
+        if key == RETURN or not all(math.isnan(get_number(record, *key.split(".", 1))) for record in records)
     }
 
 
@@ -110,12 +100,14 @@ def combine_learners(learners: Sequence[LearnerRecords], x: str, metric: str, li
     A learner's value counts until the next record of its process, however slow that is. A process that has no later
     value has ended or receives non-finite rewards, and drops out after a few intervals. A point is NaN if none counts.
     """
-    read = _make_reader(metric)
+    path = metric.split(".", 1)
     current = (select_current(learner.train, x) for learner in learners)
     valued = [
         (points, known)
         for points in current
-        if (known := [(at, y, it.get("incarnation")) for at, it in points if not math.isnan(y := read(it))])
+        if (
+            known := [(at, y, it.get("incarnation")) for at, it in points if not math.isnan(y := get_number(it, *path))]
+        )
     ]
     places = sorted({at for points, _ in valued for at, _ in points})
     if not places:
@@ -162,8 +154,3 @@ def thin(places: Sequence[float], limit: int) -> Sequence[float]:
 def _find_interval(places: Sequence[float]) -> float:
     """Return the longest distance between successive records. That of a first record is from the run's start."""
     return max((after - before for before, after in itertools.pairwise(places)), default=places[0])
-
-
-def _make_reader(metric: str) -> Callable[[Record], float]:
-    path = metric.split(".", 1)
-    return lambda record: get_number(record, *path)

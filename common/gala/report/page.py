@@ -44,8 +44,7 @@ CONTENT_SECURITY_POLICY = "default-src 'none'; style-src 'unsafe-inline'; img-sr
 """The Content-Security-Policy, with which the browser enforces that the page loads nothing."""
 
 RETURN_CAPTION = "Mean raw return of the recent training episodes"
-
-CLOCK_CAPTION = "against training time"
+RETURN_AXES = {"Return against steps": "globalSteps", "Return against wall-clock": "wallSeconds"}
 
 
 def render_runs(runs: Sequence[Run], snapshots: Sequence[RunSnapshot]) -> str:
@@ -217,14 +216,11 @@ def _render_body(run: Run, facts: RunFacts) -> str:
 
 
 def _draw_plots(run: Run, bound: DisagreementBound | None) -> Iterator[Plot | None]:
-    smooth_lines = plots.describe_lines(run, plots.RETURN.path, noisy=False)
     frames = plots.describe_frames(run)
     seed = get_integer(run.spec, "seed")
     one_run = "One run." if seed is None else f"One run, seed {seed}."
-    lines = f"{smooth_lines} {one_run}"
-    yield plots.plot_return(run, "Return against steps", "globalSteps", f"{RETURN_CAPTION}. {lines} {frames}")
-    clock = f"{RETURN_CAPTION}, {CLOCK_CAPTION}. {lines}"
-    yield plots.plot_return(run, "Return against wall-clock", "wallSeconds", clock)
+    caption = f"{RETURN_CAPTION}. {plots.describe_lines(run, plots.RETURN.path, noisy=False)} {one_run} {frames}"
+    yield from (plots.plot_learners(run, title, [plots.RETURN], x, caption) for title, x in RETURN_AXES.items())
     yield plots.plot_evaluations(run)
     yield from plots.plot_episode_values(run)
     yield plots.plot_throughput(run)
@@ -264,13 +260,8 @@ def _render_comparison(runs: Sequence[Run], facts: Sequence[RunFacts], labels: S
 def _draw_comparison_plots(runs: Sequence[Run], labels: Sequence[str]) -> Iterator[Plot | None]:
     frames = plots.describe_frames(*runs)
     lines = "Lines: smoothed mean over a run's learners. One seed per run."
-    returns = RETURN_CAPTION
-    yield compare.plot_returns(
-        runs, labels, "Return against steps", "globalSteps", f"{returns}. One seed per run. {frames}"
-    )
-    yield compare.plot_returns(
-        runs, labels, "Return against wall-clock", "wallSeconds", f"{returns}, {CLOCK_CAPTION}. One seed per run."
-    )
+    caption = f"{RETURN_CAPTION}. One seed per run. {frames}"
+    yield from (compare.plot_quantity(runs, labels, it, plots.RETURN, x, caption) for it, x in RETURN_AXES.items())
     yield compare.plot_evaluations(runs, labels, "greedy")
     yield compare.plot_evaluations(runs, labels, "sampled")
     for name, what in plots.find_trainer_metrics(*runs).items():

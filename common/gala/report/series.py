@@ -8,15 +8,14 @@ from __future__ import annotations
 import itertools
 import math
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 import numpy as np
 import numpy.typing as npt
 
 from gala.report.metrics import RETURN, combine_learners, select_current
-from gala.report.metrics import get_recent_return as get_recent_return
-from gala.report.read import LearnerRecords, Record, get_number
+from gala.report.read import LearnerRecords, get_number
 
 Array = npt.NDArray[np.float64]
 
@@ -60,12 +59,9 @@ EMPTY = Curve(np.empty(0), np.empty(0))
 
 def build_curve(learner: LearnerRecords, x: str, *y: str) -> Curve:
     """Return the value at path `y` of a learner's train records over `x` ("globalSteps" or "wallSeconds")."""
-    return _build_curve(learner.train, x, lambda record: get_number(record, *y))
-
-
-def build_return_curve(learner: LearnerRecords, x: str, read: Callable[[Record], float] = get_recent_return) -> Curve:
-    """Return a learner's return over `x`."""
-    return _build_curve(learner.train, x, read)
+    rows = [(at, get_number(it, *y), get_number(it, "wallSeconds")) for at, it in select_current(learner.train, x)]
+    xs, ys, walls = np.array(rows, dtype=float).reshape(-1, 3).T
+    return _insert_gaps(xs, ys, walls) if np.isfinite(ys).any() else EMPTY
 
 
 def build_mean_return(learners: Sequence[LearnerRecords], x: str) -> Curve:
@@ -84,12 +80,6 @@ def sample_step_function(one: Curve, grid: Array, until: float = math.inf) -> Ar
     known = one.known
     index = np.searchsorted(known.x, grid, side="right") - 1
     return np.where((index >= 0) & (grid <= max(until, known.x[-1])), known.y[np.maximum(index, 0)], math.nan)
-
-
-def _build_curve(records: Sequence[Record], x: str, y: Callable[[Record], float]) -> Curve:
-    rows = [(at, y(record), get_number(record, "wallSeconds")) for at, record in select_current(records, x)]
-    xs, ys, walls = np.array(rows, dtype=float).reshape(-1, 3).T
-    return _insert_gaps(xs, ys, walls) if np.isfinite(ys).any() else EMPTY
 
 
 def _insert_gaps(x: Array, y: Array, wall: Array) -> Curve:

@@ -71,8 +71,8 @@ def test_the_report_draws_the_dashboards_return_also_across_a_restart(
     restarted[10] |= {"meanReturn": None, "recentReturn": None}
     curve = build(tmp_path, *[steady, restarted][:count], x=STEPS).curve
     assert {point.mean for point in curve} == {100 if count == 1 else 51}
-    plots.plot_return(load_run(tmp_path), "", STEPS, "")
-    compare.plot_returns([load_run(tmp_path)], ["run"], "", STEPS, "")
+    plots.plot_learners(load_run(tmp_path), "", [plots.RETURN], STEPS, "")
+    compare.plot_quantity([load_run(tmp_path)], ["run"], "", plots.RETURN, STEPS, "")
     assert [it.axes[0].lines[-1].get_xydata().tolist() for it in figures] == [[[*it[:2]] for it in curve]] * 2
 
 

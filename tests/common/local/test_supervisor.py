@@ -36,7 +36,7 @@ class TestSupervisor:
             ring.supervisor.poll(at + 5)
         assert ring.phases()[0] == "running"
         assert ring.messages[-1] == "learner 0 crashed with exit code 1 (the last line); restart 1 of 2 in 1 s"
-        assert ring.supervisor.learners[0].total_restarts == 3
+        assert ring.supervisor.restarts[0] == 3
 
     def test_an_abort_is_reported_with_the_last_log_line(self) -> None:
         ring = Ring()

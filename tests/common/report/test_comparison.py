@@ -35,12 +35,12 @@ def test_one_setting_is_no_choice():
     assert rank_settings([Scores("only", [1, 2], [1, 2]), Scores("unscored", [], [])]) == []
 
 
-def test_the_dashboards_comparison_keeps_the_verdicts_of_dbe1425a():
+def test_the_dashboards_comparison_has_the_same_ranking():
     def make_run(rate, seed, score):
         row = SimpleNamespace(name="run", environment="Pole", score=score, sampled_score=score / 2)
         return SimpleNamespace(detail=SimpleNamespace(row=row, settings={"rate": rate, "seed": seed}), records=None)
 
     runs = [make_run("low", "1", 10), make_run("low", "2", 11), make_run("high", "1", 99), make_run("high", "2", 101)]
-    ((best, doubt),) = build_comparison(runs, "meanReturn", "globalSteps").verdicts
-    assert best.startswith("rate high: greedy 100")
-    assert "lead" in doubt
+    low, high = build_comparison(runs, "meanReturn", "globalSteps").settings
+    assert (high.label, high.score, high.rank, high.standing) == ("rate high", 100, 1, "best")
+    assert (low.rank, low.standing) == (2, "lower")

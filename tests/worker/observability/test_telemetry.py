@@ -4,7 +4,6 @@ import pytest
 import torch
 
 from gala.formats.worker_status import WorkerStatus
-from gala.report.metrics import get_latest_return
 from gala_worker.algorithms.optimizers.rmsprop import Step
 from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.algorithms.updates.losses import A2CLoss
@@ -44,7 +43,7 @@ def test_of_few_long_episodes_the_run_shows_the_last_ones(simulators, is_indepen
         telemetry.on_update(None, [Episode(float(number), 192, simulator=i) for i in range(simulators)], counters)
     telemetry.publish(counters, GossipStats())
     record = telemetry.record(counters, GossipStats(), torch.zeros(1))
-    assert WorkerStatus.read(telemetry.status()).mean_return == get_latest_return(record) == 11.0
+    assert WorkerStatus.read(telemetry.status()).mean_return == record["latestReturn"] == 11.0
     # Callbacks, the choice of the final model and the studies keep their larger sample.
     assert sum(counters.returns) / len(counters.returns) == record["meanReturn"] == record["recentReturn"] == 6.5
 

@@ -5,40 +5,25 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-import numpy as np
-
 from gala.report.facts import evaluation_records
-from gala.report.metrics import build_run_curve
 from gala.report.read import Run, get_number
 from gala.report.render.canvas import Canvas, Plot, get_colour, get_line_style, get_swatch_class
 from gala.report.run_figures.plots import (
-    RETURN,
     Quantity,
     build_evaluation_curve,
+    combine_curves,
     draw_aggregate_line,
     set_log_axis,
     set_x_axis,
 )
-from gala.report.series import Curve, aggregate_curves, build_curve
-
-
-def plot_returns(runs: Sequence[Run], labels: Sequence[str], title: str, x: str, caption: str) -> Plot | None:
-    """Plot each run's training return, which covers the same number of episodes for any number of learners."""
-    lines = [Curve(*np.reshape(build_run_curve(run.learners, x), (-1, 4)).T[:2]) for run in runs]
-    if not any(lines):
-        return None
-    figure = Canvas(RETURN.axis)
-    for i, line in enumerate(lines):
-        draw_aggregate_line(figure.panels[0], line, RETURN, get_colour(i), get_line_style(i))
-    set_x_axis(figure, x, lines)
-    return figure.to_plot(title, caption, _build_legend(labels))
+from gala.report.series import Curve
 
 
 def plot_quantity(
     runs: Sequence[Run], labels: Sequence[str], title: str, what: Quantity, x: str, caption: str
 ) -> Plot | None:
     """Plot a logged quantity as each run's mean or sum over its learners."""
-    spreads = [aggregate_curves([build_curve(learner, x, *what.path) for learner in run.learners]) for run in runs]
+    spreads = [combine_curves(run, what, x) for run in runs]
     if not any(spreads):
         return None
     figure = Canvas(what.axis)

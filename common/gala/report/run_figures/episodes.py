@@ -42,7 +42,7 @@ def render_episodes(run: Run) -> str:
 
 def _render_episode(episode: Record, declared: Sequence[Record]) -> str:
     players = {name: trace for name in _PLAYERS if (trace := mapping(episode, "players", name))}
-    shown, folded = [], []
+    shown, folded = list[str](), list[str]()
     for group, noun in _GROUPS.items():
         for index, name in enumerate(dict.fromkeys(key for trace in players.values() for key in mapping(trace, group))):
             key = name[4:-1] if limits.is_extreme(name) else name  # of a value with several numbers
@@ -87,6 +87,6 @@ def _draw(title: str, curves: Mapping[str, Curve], bounds: Sequence[float], play
     return figure.to_plot(title, "").svg
 
 
-def _format_tick(value: float, _position: int) -> str:
+def _format_tick(value: float, _position: float) -> str:
     """Use more than three digits where a plant needs them, as between 293.1 and 293.3."""
     return format_compact(value) if float(f"{value:.3g}") == float(f"{value:.9g}") else f"{value:.9g}"

@@ -15,10 +15,10 @@ from matplotlib.axes import Axes
 from matplotlib.ticker import NullLocator
 
 from gala.algorithms import A3C, IMPALA
-from gala.formats.worker_status import INFO, SUCCESS_RATE
+from gala.formats.worker_status import INFO, LATEST_RETURN, SUCCESS_RATE
 from gala.report.disagreement_bound import DisagreementBound
 from gala.report.facts import evaluation_records, get_frames_per_step, get_info_keys
-from gala.report.metrics import build_run_curve, get_latest_return
+from gala.report.metrics import build_run_curve
 from gala.report.read import Record, Run, get_integer, get_number, get_numbers
 from gala.report.render.canvas import BAD, INK, MUTED, SERIES, Canvas, Plot, get_colour
 from gala.report.render.formats import format_compact
@@ -27,9 +27,9 @@ from gala.report.series import (
     EMPTY,
     Array,
     Curve,
+    CurveSpread,
     aggregate_curves,
     build_curve,
-    build_return_curve,
     downsample,
     smooth_curve,
 )
@@ -58,7 +58,7 @@ class Quantity:
     """Whether a run's value is the sum over its learners instead of the mean."""
 
 
-RETURN = Quantity(("meanReturn",), "training return", noisy=False)
+RETURN = Quantity((LATEST_RETURN,), "training return", noisy=False)
 THROUGHPUT = Quantity(("stepsPerSecond",), "steps per second")
 TOTAL_THROUGHPUT = Quantity(("stepsPerSecond",), "steps per second, all learners", adds_up=True)
 DISAGREEMENT = Quantity(("gossip", "disagreement"), "‖x − m‖, logarithmic", log=True)
@@ -107,26 +107,11 @@ def plot_learners(run: Run, title: str, quantities: Sequence[Quantity], x: str, 
     figure = Canvas(*(quantity.axis for quantity in quantities), panel_height=190 if len(quantities) == 1 else 105)
     for axes, quantity, curves in zip(figure.panels, quantities, drawn, strict=True):
         draw_learner_lines(axes, quantity, curves)
-        _draw_mean_and_band(axes, quantity, curves)
+        _draw_mean_and_band(axes, quantity, curves, combine_curves(run, quantity, x))
         if quantity.log:
             set_log_axis(axes, curves)
     set_x_axis(figure, x, [one for curves in drawn for one in curves])
     reporting = {i for curves in drawn for i, one in enumerate(curves) if one}
-    return figure.to_plot(title, caption, build_learners_legend(run, reporting=reporting))
-
-
-def plot_return(run: Run, title: str, x: str, caption: str) -> Plot | None:
-    """Plot the run's training return as the dashboard does, over a thin line for each learner's part of it."""
-    if not (points := build_run_curve(run.learners, x)):
-        return None
-    figure, (places, mean, low, high) = Canvas(RETURN.axis), np.array(points).T
-    curves = [build_return_curve(learner, x, get_latest_return) for learner in run.learners]
-    if len(reporting := {i for i, one in enumerate(curves) if one}) > 1:
-        draw_learner_lines(figure.panels[0], RETURN, curves)
-        figure.panels[0].fill_between(places, low, high, color=INK, alpha=0.12, linewidth=0)
-    colour = INK if len(reporting) > 1 else get_colour(min(reporting))
-    draw_aggregate_line(figure.panels[0], Curve(places, mean), RETURN, colour)
-    set_x_axis(figure, x, curves)
     return figure.to_plot(title, caption, build_learners_legend(run, reporting=reporting))
 
 
@@ -163,7 +148,7 @@ def plot_disagreement(run: Run, bound: DisagreementBound | None) -> Plot | None:
     figure = Canvas(DISAGREEMENT.axis)
     axes = figure.panels[0]
     draw_learner_lines(axes, DISAGREEMENT, curves)
-    _draw_mean_and_band(axes, DISAGREEMENT, curves)
+    _draw_mean_and_band(axes, DISAGREEMENT, curves, aggregate_curves(curves))
     legend = build_learners_legend(run)
     caption = f"Distance of parameters x from neighbours' messages m. {describe_lines(run)}"
     limit = _mask_non_positive(bound.bound) if bound else None
@@ -379,8 +364,15 @@ def draw_aggregate_line(axes: Axes, drawn: Curve, quantity: Quantity, colour: st
     axes.plot(drawn.x, drawn.y, color=colour, linewidth=2.2, linestyle=dash, marker=_choose_marker(drawn), markersize=5)
 
 
-def _draw_mean_and_band(axes: Axes, quantity: Quantity, curves: Sequence[Curve]) -> None:
-    together = aggregate_curves(curves)
+def combine_curves(run: Run, quantity: Quantity, x: str) -> CurveSpread | None:
+    """Return a quantity over all learners. The return is the curve of the dashboard; others keep every spike."""
+    if quantity is RETURN and (points := build_run_curve(run.learners, x)):
+        places, mean, low, high = np.array(points).T
+        return CurveSpread(places, mean, low, high, total=mean)
+    return aggregate_curves([build_curve(learner, x, *quantity.path) for learner in run.learners])
+
+
+def _draw_mean_and_band(axes: Axes, quantity: Quantity, curves: Sequence[Curve], together: CurveSpread | None) -> None:
     if together and sum(map(bool, curves)) > 1:
         axes.fill_between(together.x, together.low, together.high, color=INK, alpha=0.12, linewidth=0)
         draw_aggregate_line(axes, together.curve, quantity, INK)

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from gala.report import metrics
 from gala.report.energy import KILOJOULES, add_energy, describe_sources
 from gala.report.experiment import ConvergenceThreshold, Experiment, ReportedRun
 from gala.report.read import Run, get_number
@@ -16,7 +17,7 @@ from gala.report.render.canvas import DOTTED, Canvas, get_colour, get_line_style
 from gala.report.render.formats import DASH, format_compact, format_interval, format_score, format_threshold
 from gala.report.render.section import FigureSection, Table, slugify
 from gala.report.run_figures.plots import RETURN, describe_frames, set_x_axis
-from gala.report.series import EMPTY, Curve, build_mean_return, get_recent_return, sample_step_function
+from gala.report.series import EMPTY, Curve, build_mean_return, sample_step_function
 from gala.studies.analysis.statistics import estimate_band, estimate_statistic, iqm
 from gala.studies.figures.lines import (
     Line,
@@ -81,7 +82,7 @@ def build_run_curve(entry: ReportedRun, x: str) -> Curve:
 def is_recorded_to_end(entry: ReportedRun, x: str) -> bool:
     """Return whether `x` is recorded with each learner's last return. An energy counter may fail earlier."""
     learners = entry.run.learners if entry.run is not None else ()
-    returns = ([record for record in one.train if not math.isnan(get_recent_return(record))] for one in learners)
+    returns = ([it for it in one.train if not math.isnan(get_number(it, metrics.RETURN))] for one in learners)
     return not any(math.isnan(get_number(record, x)) for each in returns for record in each[-1:])
 
 

@@ -16,11 +16,12 @@ import numpy as np
 
 from gala.formats.worker_status import RECENT_EPISODES
 from gala.report.experiment import Experiment, ReportedRun
+from gala.report.metrics import RETURN
 from gala.report.read import LearnerRecords
 from gala.report.render.canvas import DOTTED, Canvas, get_colour, get_line_style
 from gala.report.render.formats import DASH, format_compact, format_threshold
 from gala.report.render.section import FigureSection, Table, slugify
-from gala.report.series import EMPTY, Curve, build_curve, build_return_curve
+from gala.report.series import EMPTY, Curve, build_curve
 from gala.studies.figures.lines import Line, build_legend, describe_seeds_per, group_lines
 from gala.studies.figures.throughput import count_acting_ranks
 from gala.support.plural import format_plural
@@ -94,7 +95,7 @@ def _build_centred_curve(learner: LearnerRecords, window: int) -> Curve:
     more than large ones, and show a speed-up where there is none.
     """
     returns, episodes = (
-        build_return_curve(learner, "globalSteps").known,
+        build_curve(learner, "globalSteps", RETURN).known,
         build_curve(learner, "globalSteps", "episodes"),
     )
     if not (returns and episodes):

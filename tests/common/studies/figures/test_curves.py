@@ -12,7 +12,7 @@ import pytest
 
 from gala.formats.metric_records import migrate
 from gala.report.render.formats import THIN
-from gala.report.series import Curve, get_recent_return, sample_step_function
+from gala.report.series import Curve, sample_step_function
 from gala.studies.figures import curves
 from synthetic_experiment import STARTED, SyntheticExperiment, captions, summary, write
 
@@ -20,8 +20,8 @@ pytestmark = pytest.mark.slow
 
 
 def test_recent_return_is_preferred_to_the_learners_mean_return() -> None:
-    assert get_recent_return(migrate({"meanReturn": 1.0, "recentReturn": 2.0})) == 2.0
-    assert get_recent_return(migrate({"meanReturn": 1.0})) == 1.0, "a run of an earlier version"
+    assert migrate({"meanReturn": 1.0, "recentReturn": 2.0})["recentReturn"] == 2.0
+    assert migrate({"meanReturn": 1.0})["recentReturn"] == 1.0, "a run of an earlier version"
 
 
 def test_curves_have_their_three_axes_and_intervals_that_hold_the_line(cartpole: SyntheticExperiment) -> None:
