@@ -27,8 +27,7 @@ def start(seed: int = 0) -> torch.Tensor:
 
 
 @pytest.mark.parametrize("max_norm", [0.5, 3.0, 1e9])
-@pytest.mark.parametrize("measure", [False, True])
-def test_a_hundred_steps_equal_torch_adam_with_norm_clipping(max_norm: float, measure: bool) -> None:
+def test_a_hundred_steps_equal_torch_adam_with_norm_clipping(max_norm: float) -> None:
     ours, theirs = start(), torch.nn.Parameter(start())
     reference = torch.optim.Adam([theirs], lr=2.5e-4, eps=EPSILON)
     optimizer = Adam(ours, epsilon=EPSILON)
@@ -41,8 +40,8 @@ def test_a_hundred_steps_equal_torch_adam_with_norm_clipping(max_norm: float, me
         norm = torch.nn.utils.clip_grad_norm_([theirs], max_norm)
         reference.param_groups[0]["lr"] = rate
         reference.step()
-        step = optimizer.step(gradient, learning_rate=rate, max_gradient_norm=max_norm, measure_update=measure)
-        assert step.gradient_norm == pytest.approx(float(norm), rel=1e-5)
+        found = optimizer.step(gradient, learning_rate=rate, max_gradient_norm=max_norm)
+        assert found == pytest.approx(float(norm), rel=1e-5)
     torch.testing.assert_close(ours, theirs.detach(), rtol=1e-5, atol=1e-6)
     expected = reference.state[theirs]
     torch.testing.assert_close(optimizer.state["optimizer.average"], expected["exp_avg"], rtol=1e-4, atol=1e-8)
@@ -57,15 +56,6 @@ def test_epsilon_is_added_after_the_correction_of_the_bias() -> None:
     assert float(parameters) == pytest.approx(-0.5)
 
 
-def test_update_norm_is_the_length_of_the_change() -> None:
-    parameters = start()
-    before = parameters.clone()
-    optimizer = Adam(parameters, epsilon=EPSILON)
-    step = optimizer.step(start(2), learning_rate=0.1, max_gradient_norm=0.5, measure_update=True)
-    assert step.update_norm == pytest.approx(float((parameters - before).norm()), rel=1e-4)
-    assert optimizer.step(start(3), learning_rate=0.1, max_gradient_norm=0.5).update_norm is None
-
-
 @pytest.mark.parametrize("bad", [math.nan, math.inf])
 def test_a_non_finite_gradient_changes_nothing_and_shows_in_the_norm(bad: float) -> None:
     parameters = start()
@@ -74,9 +64,8 @@ def test_a_non_finite_gradient_changes_nothing_and_shows_in_the_norm(bad: float)
     before, state = parameters.clone(), {name: tensor.clone() for name, tensor in optimizer.state.items()}
     gradient = start(2)
     gradient[17] = bad
-    step = optimizer.step(gradient, learning_rate=1e-3, max_gradient_norm=0.5, measure_update=True)
-    assert not math.isfinite(step.gradient_norm)
-    assert step.update_norm == 0.0
+    found = optimizer.step(gradient, learning_rate=1e-3, max_gradient_norm=0.5)
+    assert not math.isfinite(found)
     assert torch.equal(parameters, before)
     assert all(torch.equal(tensor, state[name]) for name, tensor in optimizer.state.items())
 

@@ -168,8 +168,8 @@ class Algorithm(ABC):
 
     @property
     def records(self) -> bool:
-        """Whether rollouts must keep their observations: `Stepper(record=True)`."""
-        return ALGORITHMS[self.plan.spec.algorithm].revisits_steps
+        """Whether rollouts must keep their observations: `Stepper(record=True)`. A2C reuses activations."""
+        return ALGORITHMS[self.plan.spec.algorithm].update != "A2C"
 
     @property
     def is_waiting(self) -> bool:

@@ -13,14 +13,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from gala_worker.algorithms.optimizers.rmsprop import (
-    SQUARE_AVERAGE,
-    Array,
-    Step,
-    compute_norm,
-    small_arrays,
-    square_root,
-)
+from gala_worker.algorithms.optimizers.rmsprop import SQUARE_AVERAGE, Array, compute_norm, small_arrays, square_root
 
 AVERAGE = "optimizer.average"
 STEPS = "optimizer.steps"
@@ -60,10 +53,8 @@ class Adam:
         self._norms: list[float] = []
         self._queued_norms: list[Tensor] = []
 
-    def step(
-        self, gradient: Tensor, *, learning_rate: float, max_gradient_norm: float, measure_update: bool = False
-    ) -> Step:
-        """Take one step with `gradient` [P], clipped to `max_gradient_norm`. `gradient` is not modified.
+    def step(self, gradient: Tensor, *, learning_rate: float, max_gradient_norm: float) -> float:
+        """Take one step with `gradient` [P], clipped to `max_gradient_norm`, and return its norm. It is not modified.
 
         A non-finite gradient changes nothing, as in `RMSprop.step`; the caller detects it from the returned norm.
 
@@ -74,10 +65,10 @@ class Adam:
             raise ValueError(f"gradient must be {list(self._parameters.shape)}, got {list(gradient.shape)}")
         gradient = gradient.detach() if gradient.requires_grad else gradient
         if self._arrays is not None:
-            return self._step_in_numpy(gradient.numpy(), learning_rate, max_gradient_norm, measure_update)
+            return self._step_in_numpy(gradient.numpy(), learning_rate, max_gradient_norm)
         norm = float(torch.linalg.vector_norm(gradient))
         if not norm < float("inf"):
-            return Step(norm, 0.0 if measure_update else None)
+            return norm
         clip = min(1.0, max_gradient_norm / (norm + _NORM_EPSILON))
         self._steps.add_(1)
         steps = int(self._steps)
@@ -87,12 +78,8 @@ class Adam:
         correction = (1.0 - SQUARE_AVERAGE_DECAY**steps) ** 0.5
         rate = learning_rate / (1.0 - AVERAGE_DECAY**steps)
         update = square_root(self._square_average, out=self._scratch).div_(correction).add_(self._epsilon)
-        if not measure_update:
-            self._parameters.addcdiv_(self._average, update, value=-rate)
-            return Step(norm, None)
-        torch.div(self._average, update, out=update)
-        self._parameters.add_(update, alpha=-rate)
-        return Step(norm, rate * float(torch.linalg.vector_norm(update)))
+        self._parameters.addcdiv_(self._average, update, value=-rate)
+        return norm
 
     def _weigh_squares(self, steps: int) -> tuple[float, float]:
         """Return the weights of the second moment and of the new square. Both keep the usual bias correction right."""
@@ -103,12 +90,12 @@ class Adam:
         return (correction - gain) / before, gain
 
     @np.errstate(all="ignore")
-    def _step_in_numpy(self, gradient: Array, learning_rate: float, max_gradient_norm: float, measures: bool) -> Step:
+    def _step_in_numpy(self, gradient: Array, learning_rate: float, max_gradient_norm: float) -> float:
         assert self._arrays is not None
         parameters, average, square_average, scratch = self._arrays
         norm = compute_norm(gradient, squares=scratch)
         if not norm < math.inf:
-            return Step(norm, 0.0 if measures else None)
+            return norm
         clip = min(1.0, max_gradient_norm / (norm + _NORM_EPSILON))
         counter = self._steps.numpy()
         counter[()] = steps = int(counter) + 1
@@ -125,13 +112,12 @@ class Adam:
         np.divide(average, scratch, out=scratch)
         scratch *= learning_rate * correction / (1.0 - AVERAGE_DECAY**steps)
         parameters -= scratch
-        return Step(norm, compute_norm(scratch, squares=scratch) if measures else None)
+        return norm
 
     def queue_step(self, gradient: Tensor, *, learning_rate: float, max_gradient_norm: float) -> None:
         """Take a `step` without waiting for a GPU. `state` is complete only after `finish_steps`."""
         if self._parameters.device.type == "cpu":
-            step = self.step(gradient, learning_rate=learning_rate, max_gradient_norm=max_gradient_norm)
-            self._norms.append(step.gradient_norm)
+            self._norms.append(self.step(gradient, learning_rate=learning_rate, max_gradient_norm=max_gradient_norm))
             return
         if not self._queued_norms:
             self._queued_steps = self._parameters.new_full((), int(self._steps), dtype=torch.float64)

@@ -110,10 +110,6 @@ class ImpalaActor(ParameterServerWorker):
         self._layout = _make_layout(setup, acting)
         super().__init__(setup, acting, contribution_bytes=self._layout.num_bytes)
 
-    @property
-    def records(self) -> bool:
-        return True
-
     def sync_parameters(self, counters: Counters) -> bool:
         # Do not act while the learner is disconnected: after a restart it could not use those rollouts.
         wait = WAIT_SECONDS if self._version is None or not self._hub.connected else 0.0
