@@ -60,7 +60,7 @@ def measure(simulators, length, steps, policy=(), **hyperparameters):
         make_policy(Probes.observation_space, Probes.action_space, spec.policy, seed=1),
     )
     ppo = PPO(network, FlatState(network, network.gossiped_buffers()), spec.hyperparameters, compute_type=torch.float32)
-    options = {"clip_rewards": False, "compute_type": torch.float32, "device": torch.device("cpu"), "seed": 1}
+    options = {"clip_rewards": False, "compute_type": torch.float32, "seed": 1}
     collector = build_collector(simulators, network, rollout_length=length, record=True, **options)
     ppo.set_batch(mode.batch, collector)
     rolling = RollingUpdate(ppo, ppo.hyperparameters, collector)

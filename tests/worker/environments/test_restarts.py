@@ -54,7 +54,7 @@ def test_every_finished_step_reaches_the_learner_once_and_no_seed_repeats(
     kwargs = {"folder": str(tmp_path), "plan": f"{processes} {independent} {at_once}"}
     pool, _ = start("Ledger", 4, processes, at_once=at_once, kwargs=kwargs)
     policy = make_policy(pool.observation_space, pool.action_space, Policy(), seed=0)
-    options = {"clip_rewards": False, "compute_type": torch.float32, "device": torch.device("cpu"), "seed": 5}
+    options = {"clip_rewards": False, "compute_type": torch.float32, "seed": 5}
     collector = build_collector(
         pool, policy, rollout_length=8, record=True, observe=False, discount=DISCOUNT, **options
     )

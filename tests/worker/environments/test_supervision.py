@@ -100,7 +100,7 @@ def test_a_failed_simulator_is_restarted_alone_with_its_settings_and_its_episode
 def test_a_cut_off_episode_is_bootstrapped_and_its_lost_step_is_not_learned_from(start, tmp_path, independent):
     simulators = start(1)
     policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=0)
-    options = {"clip_rewards": False, "compute_type": torch.float32, "device": torch.device("cpu"), "seed": 0}
+    options = {"clip_rewards": False, "compute_type": torch.float32, "seed": 0}
     faults = iter([None, None, tmp_path / "signal-0"])
     collector = build_collector(simulators, policy, rollout_length=6, record=True, discount=0.9, **options)
     sent = simulators.send

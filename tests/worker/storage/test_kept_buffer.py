@@ -252,7 +252,7 @@ def test_the_card_counts_the_lost_steps_of_a_learner_that_is_given_up_once(lone,
 
 def test_a_buffer_beyond_the_memory_is_refused_unless_the_run_is_too_short_to_fill_it(lone, monkeypatch):
     monkeypatch.setattr(memory_check, "find_memory_limit", lambda: 50 * 10**6)
-    with pytest.raises(UsageError, match=r"bufferSteps: .*has 50\.0 MB; 45\.0 MB .*1,000,000 steps of 45 bytes"):
+    with pytest.raises(UsageError, match=r"bufferSteps: .*has 50\.0 MB; 46\.0 MB .*1,000,000 steps of 46 bytes"):
         lone.train(2)
     lone.spec["totalSteps"] = 100_000
     assert lone.train(2)
@@ -266,5 +266,5 @@ def test_a_buffer_beyond_the_disk_is_refused_and_its_own_parts_count_as_placed(l
     free = 31_000
     lone.train(2)
     shutil.rmtree(lone.learner() / "replay")
-    with pytest.raises(UsageError, match=r"bufferSteps: .* of disk for .*1,000 steps of 45 bytes.*/led has room"):
+    with pytest.raises(UsageError, match=r"bufferSteps: .* of disk for .*1,000 steps of 46 bytes.*/led has room"):
         lone.train(2)

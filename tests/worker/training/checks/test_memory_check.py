@@ -109,7 +109,7 @@ def test_gala_run_exits_with_code_2_and_restarts_nothing(live_run, fields, field
 @pytest.mark.parametrize(
     ("host_ranks", "fields", "expected"),
     [
-        (None, {}, "45.0 MB of disk for replay buffers of 1 x .* this pod's volume .* room for 30.0 MB"),
+        (None, {}, "46.0 MB of disk for replay buffers of 1 x .* this pod's volume .* room for 30.0 MB"),
         (None, {"worker": {"learnersPerPod": 2}}, "of 2 x"),
         (None, {"checkpoint": {"volume": {"claimName": "shared"}}}, "of 4 x"),
         (
@@ -169,7 +169,7 @@ def test_a_buffer_must_fit_beside_the_process_into_the_limit_or_else_the_request
 @pytest.mark.parametrize("kind", ["memory", "recorded", "disk", "ephemeral-storage"])
 def test_all_bytes_of_a_stored_step_count(monkeypatch, tmp_path, kind):
     def check(room):
-        """A million steps of 45 bytes."""
+        """A million steps of 46 bytes."""
         limits = {"ephemeral-storage": str(room)} if kind == "ephemeral-storage" else {}
         total = 10 if kind == "recorded" else 10**6
         run = a_run(algorithm="GALA-SAC", learners=1, totalSteps=total, worker={"resources": {"limits": limits}})
