@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from gala.cli.options import DEFAULT_OUTPUT, File, Learners, Name, Overrides, collect_overrides
+from gala.cli.options import DEFAULT_OUTPUT, File, Learners, Name, Output, Overrides, collect_overrides
 from gala.errors import GalaError, UsageError
 
 if TYPE_CHECKING:
@@ -23,32 +23,17 @@ app = typer.Typer()
 
 SECONDS_PER_UNIT: Final = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 
-Run = Annotated[
-    str,
-    typer.Argument(
-        metavar="RUN", help="Name of a run in the cluster, or a folder such as runs/pong.", show_default=False
-    ),
-]
+Run = Annotated[str, typer.Argument(metavar="RUN", help="Name of a run in the cluster, or a folder such as runs/pong.")]
 Namespace = Annotated[
     str | None,
-    typer.Option(
-        "--namespace",
-        "-n",
-        metavar="NAME",
-        help="Namespace. Default: the document's or the context's.",
-        show_default=False,
-    ),
+    typer.Option("--namespace", "-n", metavar="NAME", help="Namespace. Default: the document's or the context's."),
 ]
-Context = Annotated[
-    str | None, typer.Option(metavar="NAME", help="Kubeconfig context. Default: the current one.", show_default=False)
-]
+Context = Annotated[str | None, typer.Option(metavar="NAME", help="Kubeconfig context. Default: the current one.")]
 Kubeconfig = Annotated[
-    str | None,
-    typer.Option(metavar="FILE", help="Kubeconfig file. Default: $KUBECONFIG or ~/.kube/config.", show_default=False),
+    str | None, typer.Option(metavar="FILE", help="Kubeconfig file. Default: $KUBECONFIG or ~/.kube/config.")
 ]
 Timeout = Annotated[
-    str | None,
-    typer.Option(metavar="TIME", help="Wait at most this long (90, 30m, 2h), then exit with 124.", show_default=False),
+    str | None, typer.Option(metavar="TIME", help="Wait at most this long (90, 30m, 2h), then exit with 124.")
 ]
 
 
@@ -68,16 +53,13 @@ def submit(
     context: Context = None,
     kubeconfig: Kubeconfig = None,
     output: Annotated[
-        Path | None,
-        typer.Option(metavar="FOLDER", help="Wait, and download the results to FOLDER/NAME.", show_default=False),
+        Path | None, typer.Option(metavar="FOLDER", help="Wait, and download the results to FOLDER/NAME.")
     ] = None,
     summary_json: Annotated[
-        str | None,
-        typer.Option(metavar="FILE", help="Wait, and write a summary as JSON; - is stdout.", show_default=False),
+        str | None, typer.Option(metavar="FILE", help="Wait, and write a summary as JSON; - is stdout.")
     ] = None,
     summary_markdown: Annotated[
-        str | None,
-        typer.Option(metavar="FILE", help="Wait, and append a summary as Markdown; - is stdout.", show_default=False),
+        str | None, typer.Option(metavar="FILE", help="Wait, and append a summary as Markdown; - is stdout.")
     ] = None,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Print the manifests, code included, and contact no cluster.")
@@ -140,8 +122,7 @@ def submit(
 @app.command()
 def status(
     run: Annotated[
-        str | None,
-        typer.Argument(metavar="[RUN]", help="Run to show in detail. Default: list all runs.", show_default=False),
+        str | None, typer.Argument(metavar="[RUN]", help="Run to show in detail. Default: list all runs.")
     ] = None,
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Show the live table until RUN ends.")] = False,
     timeout: Timeout = None,
@@ -195,14 +176,12 @@ def logs(
     rank: Annotated[
         str | None,
         typer.Argument(
-            metavar="[RANK]",
-            help="A learner's rank, or 'results'. Default: all pods, with prefixed lines.",
-            show_default=False,
+            metavar="[RANK]", help="A learner's rank, or 'results'. Default: all pods, with prefixed lines."
         ),
     ] = None,
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Stream the logs until the run ends.")] = False,
     tail: Annotated[
-        int | None, typer.Option(metavar="N", min=0, help="Show only the last N lines of each log.", show_default=False)
+        int | None, typer.Option(metavar="N", min=0, help="Show only the last N lines of each log.")
     ] = None,
     namespace: Namespace = None,
     context: Context = None,
@@ -242,10 +221,8 @@ def logs(
 
 @app.command()
 def fetch(
-    run: Annotated[
-        str, typer.Argument(metavar="RUN", help="Name of a run in the cluster, or its storage URI.", show_default=False)
-    ],
-    output: Annotated[Path, typer.Option(metavar="FOLDER", help="Parent folder of run folders.")] = DEFAULT_OUTPUT,
+    run: Annotated[str, typer.Argument(metavar="RUN", help="Name of a run in the cluster, or its storage URI.")],
+    output: Output = DEFAULT_OUTPUT,
     force: Annotated[bool, typer.Option("--force", help="Replace a different local run of this name.")] = False,
     namespace: Namespace = None,
     context: Context = None,
@@ -272,16 +249,11 @@ def tensorboard(
     run: Annotated[
         str,
         typer.Argument(
-            metavar="RUN",
-            help="Name of a run in the cluster, a storage URI, or a folder such as runs/pong.",
-            show_default=False,
+            metavar="RUN", help="Name of a run in the cluster, a storage URI, or a folder such as runs/pong."
         ),
     ],
     port: Annotated[
-        int | None,
-        typer.Option(
-            metavar="N", min=0, max=65_535, help="Port. Default: the first free one from 6006.", show_default=False
-        ),
+        int | None, typer.Option(metavar="N", min=0, max=65_535, help="Port. Default: the first free one from 6006.")
     ] = None,
     namespace: Namespace = None,
     context: Context = None,

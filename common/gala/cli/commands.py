@@ -30,6 +30,7 @@ from gala.cli.options import (
     Learners,
     Name,
     OptionalFile,
+    Output,
     Overrides,
     collect_overrides,
     find_default_file,
@@ -53,10 +54,7 @@ app = typer.Typer(
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
 )
 
-Run = Annotated[
-    str,
-    typer.Argument(metavar="RUN", help="A run folder, its name under runs/, or its storage URI.", show_default=False),
-]
+Run = Annotated[str, typer.Argument(metavar="RUN", help="A run folder, its name under runs/, or its storage URI.")]
 
 
 def main() -> None:
@@ -98,7 +96,7 @@ def run(
     learners: Learners = None,
     name: Name = None,
     force: Annotated[bool, typer.Option("--force", help="Remove an earlier run of this name and start over.")] = False,
-    output: Annotated[Path, typer.Option(help="Parent folder of run folders.", metavar="FOLDER")] = DEFAULT_OUTPUT,
+    output: Output = DEFAULT_OUTPUT,
     debug: Annotated[
         bool, typer.Option("--debug", help="Run one learner in this process, for a debugger or a profiler.")
     ] = False,
@@ -174,11 +172,7 @@ app.command()(hosts.join)
 def validate(
     files: Annotated[
         list[Path] | None,
-        typer.Argument(
-            metavar="[FILE]...",
-            help=f"GalaRun or GalaExperiment documents. Default: {names.SPEC_FILE}.",
-            show_default=False,
-        ),
+        typer.Argument(metavar="[FILE]...", help=f"GalaRun or GalaExperiment documents. Default: {names.SPEC_FILE}."),
     ] = None,
     overrides: Overrides = None,
 ) -> None:
@@ -204,6 +198,7 @@ def plan(
     typer.echo(run_plan.to_json() if as_json else _format_plan(run_plan), nl=False)
 
 
+Best = Annotated[bool, typer.Option("--best", help="Use the best-scoring model of the run instead of the last one.")]
 Trained = Annotated[
     bool, typer.Option("--trained", help="Use the trained correction, even if the run's model is its controller.")
 ]
@@ -213,22 +208,15 @@ Trained = Annotated[
 def evaluate(
     run: Run,
     episodes: Annotated[
-        int | None,
-        typer.Option(
-            help="Number of episodes. Default: spec.evaluation.episodes.", min=1, metavar="N", show_default=False
-        ),
+        int | None, typer.Option(help="Number of episodes. Default: spec.evaluation.episodes.", min=1, metavar="N")
     ] = None,
     video: Annotated[
-        Path | None,
-        typer.Option(help="Record a video of one episode (.gif or .mp4).", metavar="FILE", show_default=False),
+        Path | None, typer.Option(help="Record a video of one episode (.gif or .mp4).", metavar="FILE")
     ] = None,
-    best: Annotated[
-        bool, typer.Option("--best", help="Use the best-scoring model of the run instead of the last one.")
-    ] = False,
+    best: Best = False,
     sampled: Annotated[bool, typer.Option("--sampled", help="Sample actions instead of acting greedily.")] = False,
     seed: Annotated[
-        int | None,
-        typer.Option(help="Seed. Default: a new one.", min=0, max=names.MAX_SEED, metavar="N", show_default=False),
+        int | None, typer.Option(help="Seed. Default: a new one.", min=0, max=names.MAX_SEED, metavar="N")
     ] = None,
     replay: Annotated[bool, typer.Option("--replay", help="Use the seed of the run's final evaluation.")] = False,
     overrides: EvaluationOverrides = None,
@@ -252,10 +240,8 @@ def evaluate(
 @app.command()
 def export(
     run: Run,
-    file: Annotated[Path, typer.Argument(metavar="FILE.onnx", help="The file to write.", show_default=False)],
-    best: Annotated[
-        bool, typer.Option("--best", help="Use the best-scoring model of the run instead of the last one.")
-    ] = False,
+    file: Annotated[Path, typer.Argument(metavar="FILE.onnx", help="The file to write.")],
+    best: Best = False,
     trained: Trained = False,
     per_key: Annotated[
         bool, typer.Option("--per-key", help="Take each entry of the observation as the environment gives it.")
@@ -273,17 +259,12 @@ def export(
 @app.command()
 def report(
     runs: Annotated[
-        list[str],
-        typer.Argument(
-            metavar="RUN...", help="Run folders, their names under runs/, or their storage URIs.", show_default=False
-        ),
+        list[str], typer.Argument(metavar="RUN...", help="Run folders, their names under runs/, or their storage URIs.")
     ],
     output: Annotated[
         Path | None,
         typer.Option(
-            help="File to write. Default: RUN/report.html, or ./report.html for a URI or several runs.",
-            metavar="FILE",
-            show_default=False,
+            help="File to write. Default: RUN/report.html, or ./report.html for a URI or several runs.", metavar="FILE"
         ),
     ] = None,
 ) -> None:

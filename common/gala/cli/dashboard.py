@@ -16,14 +16,10 @@ from gala.errors import GalaError, UsageError
 
 def dashboard(
     folders: Annotated[
-        list[Path] | None,
-        typer.Argument(metavar="[FOLDER]...", help="Runs, or folders of runs. Default: runs.", show_default=False),
+        list[Path] | None, typer.Argument(metavar="[FOLDER]...", help="Runs, or folders of runs. Default: runs.")
     ] = None,
     port: Annotated[
-        int | None,
-        typer.Option(
-            metavar="N", min=0, max=65_535, help="Port. Default: the first free one from 7080.", show_default=False
-        ),
+        int | None, typer.Option(metavar="N", min=0, max=65_535, help="Port. Default: the first free one from 7080.")
     ] = None,
     no_browser: Annotated[bool, typer.Option("--no-browser", help="Only print the address.")] = False,
     no_cluster: Annotated[bool, typer.Option("--no-cluster", help="Show only this machine's runs.")] = False,

@@ -9,12 +9,12 @@ from typing import Annotated
 import typer
 
 from gala.cli.cluster import Context, Kubeconfig, Namespace
-from gala.cli.options import DEFAULT_OUTPUT, ExperimentOverrides, Name, collect_overrides
+from gala.cli.options import DEFAULT_OUTPUT, ExperimentOverrides, Name, Output, collect_overrides
 from gala.errors import SpecError, UsageError, require_training, translate_read_errors
 
 
 def experiment(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="A GalaExperiment document (YAML).", show_default=False)],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="A GalaExperiment document (YAML).")],
     small: Annotated[bool, typer.Option("--small", help="Use the small scale, for a machine without a GPU.")] = False,
     toy: Annotated[
         bool, typer.Option("--toy", help="Use the toy scale, which is meant for tests.", hidden=True)
@@ -22,19 +22,14 @@ def experiment(
     listing: Annotated[bool, typer.Option("--list", help="List the runs and their progress; start nothing.")] = False,
     jobs: Annotated[
         int | None,
-        typer.Option(
-            min=1,
-            metavar="N",
-            help="Concurrent runs. Default: 1 locally, as many as fit in a cluster.",
-            show_default=False,
-        ),
+        typer.Option(min=1, metavar="N", help="Concurrent runs. Default: 1 locally, as many as fit in a cluster."),
     ] = None,
     force: Annotated[
         bool, typer.Option("--force", help="Restart runs that were made with a different definition.")
     ] = False,
     overrides: ExperimentOverrides = None,
     name: Name = None,
-    output: Annotated[Path, typer.Option(help="Parent folder of run folders.", metavar="FOLDER")] = DEFAULT_OUTPUT,
+    output: Output = DEFAULT_OUTPUT,
     in_cluster: Annotated[
         bool, typer.Option("--cluster", help="Run in a cluster that has the operator installed.")
     ] = False,

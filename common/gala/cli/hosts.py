@@ -30,9 +30,7 @@ Address = Annotated[
 
 
 def join(
-    leader: Annotated[
-        str, typer.Argument(metavar="HOST[:PORT]", help="The machine of gala run --listen.", show_default=False)
-    ],
+    leader: Annotated[str, typer.Argument(metavar="HOST[:PORT]", help="The machine of gala run --listen.")],
     address: Address = "",
 ) -> None:
     """Add this machine to a run that another one leads.

@@ -14,26 +14,23 @@ from gala.errors import UsageError
 
 DEFAULT_OUTPUT: Final = Path(names.RUNS_DIRECTORY)
 
-File = Annotated[Path, typer.Argument(metavar="FILE", help="A GalaRun document (YAML).", show_default=False)]
+File = Annotated[Path, typer.Argument(metavar="FILE", help="A GalaRun document (YAML).")]
 OptionalFile = Annotated[
-    Path | None,
-    typer.Argument(metavar="[FILE]", help=f"A GalaRun document. Default: {names.SPEC_FILE}.", show_default=False),
+    Path | None, typer.Argument(metavar="[FILE]", help=f"A GalaRun document. Default: {names.SPEC_FILE}.")
 ]
 
 
 def _set_option(example: str) -> Any:
     text = f"Override a field, such as {example}; may be repeated."
-    return typer.Option("--set", metavar="PATH=VALUE", help=text, show_default=False)
+    return typer.Option("--set", metavar="PATH=VALUE", help=text)
 
 
 Overrides = Annotated[list[str] | None, _set_option("spec.learners=8")]
 EvaluationOverrides = Annotated[list[str] | None, _set_option("spec.evaluation.kwargs.rain=1.0")]
 ExperimentOverrides = Annotated[list[str] | None, _set_option("spec.base.totalSteps=1000")]
-Learners = Annotated[int | None, typer.Option(help="Short for --set spec.learners=N.", metavar="N", show_default=False)]
-Name = Annotated[
-    str | None,
-    typer.Option(help="Override the name, to keep several runs of one file.", metavar="NAME", show_default=False),
-]
+Learners = Annotated[int | None, typer.Option(help="Short for --set spec.learners=N.", metavar="N")]
+Output = Annotated[Path, typer.Option(help="Parent folder of run folders.", metavar="FOLDER")]
+Name = Annotated[str | None, typer.Option(help="Override the name, to keep several runs of one file.", metavar="NAME")]
 
 
 def find_default_file() -> Path:
