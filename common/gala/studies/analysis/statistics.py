@@ -120,22 +120,10 @@ def estimate_band(values: Array, *, resamplings: int = 1_000) -> tuple[Array, Ar
     Args:
         values: [n, G]; NaN where a run has no value.
     """
-    value = np.full(values.shape[1], math.nan)
-    low, high = value.copy(), value.copy()
-    known = np.isfinite(values)
-    # Runs start and end at different x, so the grid splits into a few stretches with the same set of runs.
-    patterns, stretch = np.unique(known, axis=1, return_inverse=True)
-    for i, runs in enumerate(patterns.T):
-        if not runs.any():
-            continue
-        at = np.flatnonzero(stretch.reshape(-1) == i)
-        here = values[np.ix_(np.flatnonzero(runs), at)].T  # [g, n]
-        value[at] = iqm([here])
-        if runs.sum() > 1:
-            drawn = _resample_indices(np.random.default_rng(SEED), resamplings, int(runs.sum()))
-            for j in range(0, at.size, _CHUNK):
-                part = here[j : j + _CHUNK][:, drawn]  # [g, R, n]
-                low[at[j : j + _CHUNK]], high[at[j : j + _CHUNK]] = _percentile_interval(iqm([part]).T)
+    points = [runs[np.isfinite(runs)] for runs in values.T]
+    # The seed is fixed, so all points of the same runs draw the same resamples.
+    found = [_bootstrap(iqm, [runs], resamplings) if runs.size else [math.nan] * 3 for runs in points]
+    value, low, high = np.array(found).T
     return value, low, high
 
 
@@ -157,27 +145,13 @@ def estimate_proportion(successes: int, trials: int) -> Estimate:
     return Estimate(share, low, high)
 
 
-_CHUNK: Final = 16
-"""Grid points that `estimate_band` resamples at once, which takes a few megabytes."""
-
-
 def _bootstrap(statistic: Statistic, tasks: Sequence[Array], resamplings: int) -> tuple[Array, Array, Array]:
     """Return a statistic and the ends of its interval, which are NaN if every task has a single run."""
     value = statistic([task[None] for task in tasks])[0]
     if max(task.size for task in tasks) < 2:
         return value, np.full_like(value, math.nan), np.full_like(value, math.nan)
     generator = np.random.default_rng(SEED)
-    return value, *_percentile_interval(
-        statistic([task[_resample_indices(generator, resamplings, task.size)] for task in tasks])
-    )
-
-
-def _resample_indices(generator: np.random.Generator, resamplings: int, size: int) -> npt.NDArray[np.int64]:
-    return generator.integers(size, size=(resamplings, size))
-
-
-def _percentile_interval(resampled: Array) -> tuple[Array, Array]:
-    """Return the central 95 % interval over the first axis."""
+    drawn = [task[generator.integers(task.size, size=(resamplings, task.size))] for task in tasks]
     tail = 100 * (1 - CONFIDENCE) / 2
-    low, high = np.percentile(resampled, [tail, 100 - tail], axis=0)
-    return np.asarray(low), np.asarray(high)
+    low, high = np.percentile(statistic(drawn), [tail, 100 - tail], axis=0)
+    return value, low, high
