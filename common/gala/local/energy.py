@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from gala.errors import describe_installation
+from gala.run_folder.rundir import read_last_records
 from gala.support import safe_json
 
 POWERCAP: Final = Path("/sys/class/powercap")
@@ -166,8 +167,9 @@ class EnergyMeter:
         self._accumulators = {"cpu": self._open_cpu(), "gpu": self._open_gpu()}
         for accumulator in self._accumulators.values() if self.has_other_hosts else ():
             accumulator.counter, accumulator.missing = None, "the run uses several hosts"
-        before, whole = _read_last_line(self.file)
-        self._prefix = "" if whole else "\n"
+        before = next(filter(None, read_last_records(self.file)), {})
+        with contextlib.suppress(OSError):
+            self._prefix = "" if self.file.read_bytes()[-1:] in b"\n" else "\n"
         fresh = 0.0 if self.wall_seconds < NEGLIGIBLE_SECONDS else None
         for kind, accumulator in self._accumulators.items():
             joules = safe_json.number(before.get(f"{kind}Joules", fresh if not before else None))
@@ -221,15 +223,3 @@ def _rapl_folders(root: Path) -> list[Path]:
 
 def _read_integer(file: Path) -> int:
     return int(file.read_text())
-
-
-def _read_last_line(file: Path) -> tuple[dict[str, Any], bool]:
-    """Return the last valid record, or an empty dict, and whether the file ends with a complete line."""
-    try:
-        text = file.read_text(encoding="utf-8", errors="replace")
-    except OSError:
-        return {}, True
-    for line in reversed(text.splitlines()):
-        if (found := safe_json.json_object(line)) is not None:
-            return found, text.endswith("\n")
-    return {}, not text or text.endswith("\n")

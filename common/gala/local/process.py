@@ -72,16 +72,25 @@ def kill_orphans(pids: Sequence[int], marker: Mapping[str, str], grace_seconds: 
     is stopped by a signal. Pids are reused, so a process counts only if its environment contains `marker`. Returns the
     pids that had to be killed, after they have exited.
     """
-    killed = []
-    deadline = time.monotonic() + grace_seconds
+    import psutil
+
+    def wait_for_exit(process: psutil.Process, deadline: float) -> bool:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            while process.status() != psutil.STATUS_ZOMBIE:  # its new parent may never reap it
+                if time.monotonic() >= deadline:
+                    return False
+                time.sleep(POLL_SECONDS)
+        return True
+
+    killed, deadline = [], time.monotonic() + grace_seconds
     for pid in pids:
-        if not _has_environment(pid, marker):
-            continue
-        is_stopped = _state(pid) in "Tt"
-        if is_stopped or not _wait_for_exit(pid, deadline):
-            kill_group(pid)
-            _wait_for_exit(pid, time.monotonic() + 10.0)
-            killed.append(pid)
+        with contextlib.suppress(psutil.Error, OSError):
+            process = psutil.Process(pid)
+            is_stopped = process.status() in (psutil.STATUS_STOPPED, psutil.STATUS_TRACING_STOP)
+            if marker.items() <= process.environ().items() and (is_stopped or not wait_for_exit(process, deadline)):
+                kill_group(pid)
+                wait_for_exit(process, time.monotonic() + 10.0)
+                killed.append(pid)
     return killed
 
 
@@ -94,27 +103,3 @@ def choose_directory(environment: Mapping[str, str], fallback: Path) -> Path | s
     except FileNotFoundError:  # removed since this process started, and torch cannot start without one
         return fallback
     return None
-
-
-def _has_environment(pid: int, marker: Mapping[str, str]) -> bool:
-    try:
-        entries = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
-    except OSError:
-        return False
-    return all(f"{key}={value}".encode() in entries for key, value in marker.items())
-
-
-def _state(pid: int) -> str:
-    """Return the process's state letter from proc_pid_stat(5), or X (dead) if it does not exist."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except OSError:
-        return "X"
-
-
-def _wait_for_exit(pid: int, deadline: float) -> bool:
-    while _state(pid) not in "ZX":
-        if time.monotonic() >= deadline:
-            return False
-        time.sleep(POLL_SECONDS)
-    return True
