@@ -41,7 +41,6 @@ class Kind(enum.StrEnum):
     DEPENDS_ON_BATCH = "NetworkDependsOnBatch"
     DEPENDS_ON_HASH_SEED = "EnvironmentDependsOnHashSeed"
     SUCCESS_AVOIDED = "SuccessAvoided"
-    EVALUATION_IN_TURN = "EvaluationInTurn"
     WORSE_THAN_CONTROLLER = "WorseThanController"
     COMPARISON_INCOMPLETE = "ComparisonIncomplete"
     # The network

@@ -14,7 +14,7 @@ from ended_run import Run, make_plan
 from gala_worker import evaluate, finalize
 from gala_worker.checkpointing import best_model, model_file
 from gala_worker.evaluation.process import EvaluationProcess
-from gala_worker.evaluation.results.result import EvaluationResult, Mode
+from gala_worker.evaluation.results.result import EvaluationResult
 from gala_worker.players import Player, load_best
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")
@@ -25,11 +25,13 @@ def played(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """The scores of a fake evaluation: 100 times the offset that was added to the parameters."""
     scores: list[float] = []
 
-    def fake_evaluate(process: EvaluationProcess, tensors: Any, *, mode: Mode, **_: Any) -> EvaluationResult:
+    def fake_play(process: EvaluationProcess, tensors: Any, request: Any, listener: Any) -> dict[str, EvaluationResult]:
         scores.append(100 * tensors["value_head.bias"].item())
-        return EvaluationResult(environment_id="", mode=mode, returns=(scores[-1],), episode_steps=(1,))
+        result = EvaluationResult(environment_id="", mode=request.mode, returns=(scores[-1],), episode_steps=(1,))
+        return {"model": result}
 
-    monkeypatch.setattr(EvaluationProcess, "evaluate", fake_evaluate)
+    monkeypatch.setattr(EvaluationProcess, "start", lambda process: None)
+    monkeypatch.setattr(EvaluationProcess, "play", fake_play)
     return scores
 
 

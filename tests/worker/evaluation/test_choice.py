@@ -7,7 +7,7 @@ from gala.spec import RunSpec
 from gala_worker.evaluation.scheduling.choice import Traits, choose_evaluation
 
 NONE, TRAINING = range(0), range(8)
-SERIAL, VECTOR = (NONE, 1, 0, False), (NONE, 10, 0, False)
+SERIAL, VECTOR = (NONE, 1, 0), (NONE, 10, 0)
 INDEPENDENT, BATCHED, TASKS = Traits(is_independent=True), Traits(is_batched=True), Traits(takes_task=True)
 POOL, PARALLEL = {"processes": 3}, {"parallel": True}
 
@@ -19,33 +19,34 @@ def describe(environment, **fields):
 
 
 @pytest.mark.parametrize(
-    ("traits", "environment", "evaluation", "expected"),  # tasks, vector size, processes, could be parallel
+    ("traits", "environment", "evaluation", "expected"),  # tasks, vector size, processes
     [
         (INDEPENDENT, POOL, {}, VECTOR),
+        (INDEPENDENT, {"controller": {"id": "zero"}}, {}, SERIAL),
         (INDEPENDENT, {}, {"parallel": False}, SERIAL),
         (BATCHED, {}, {}, SERIAL),
         (BATCHED, {"simulators": 10}, {}, VECTOR),
         (BATCHED, POOL, PARALLEL, VECTOR),
-        (BATCHED._replace(takes_task=True), {}, {}, (range(0, 8, 4), 1, 0, False)),
-        (Traits(), {}, {}, (NONE, 1, 0, True)),
+        (BATCHED._replace(takes_task=True), {}, {}, (range(0, 8, 4), 1, 0)),
+        (Traits(), {}, {}, SERIAL),
         (Traits(), {"simulators": 1}, {}, SERIAL),
         (Traits(), {}, {"parallel": False}, SERIAL),
         (Traits(is_periodic=True), {}, {}, SERIAL),
-        (Traits(), POOL, {}, (NONE, 1, 1, True)),
-        (Traits(), POOL, PARALLEL, (NONE, 1, 3, False)),
-        (Traits(), {}, PARALLEL, (NONE, 1, 4, False)),
+        (Traits(), POOL, {}, (NONE, 1, 1)),
+        (Traits(), POOL, PARALLEL, (NONE, 1, 3)),
+        (Traits(), {}, PARALLEL, (NONE, 1, 4)),
         (Traits(may_fork=False), POOL, PARALLEL, SERIAL),
-        (Traits(is_gymnasium_task=True), POOL, {}, (NONE, 1, 3, False)),
-        (Traits(is_gymnasium_task=True), POOL, {"parallel": False}, (NONE, 1, 1, False)),
-        (TASKS, POOL, {}, (TRAINING, 1, 3, False)),
-        (TASKS, POOL, {"kwargs": {"server": "one"}}, (TRAINING, 1, 1, True)),
-        (TASKS, POOL, {"servers": 2}, (TRAINING, 1, 3, False)),
-        (TASKS._replace(is_periodic=True), POOL, {"servers": 2, "kwargs": {"map": 1}}, (range(8, 10), 1, 2, False)),
+        (Traits(is_gymnasium_task=True), POOL, {}, (NONE, 1, 3)),
+        (Traits(is_gymnasium_task=True), POOL, {"parallel": False}, (NONE, 1, 1)),
+        (TASKS, POOL, {}, (TRAINING, 1, 3)),
+        (TASKS, POOL, {"kwargs": {"server": "one"}}, (TRAINING, 1, 1)),
+        (TASKS, POOL, {"servers": 2}, (TRAINING, 1, 3)),
+        (TASKS._replace(is_periodic=True), POOL, {"servers": 2, "kwargs": {"map": 1}}, (range(8, 10), 1, 2)),
         (
             TASKS._replace(takes_index=True),
             {"simulators": 16, "processes": 16},
             {},
-            (range(32), 1, EVALUATION_INDICES, False),
+            (range(32), 1, EVALUATION_INDICES),
         ),
     ],
 )

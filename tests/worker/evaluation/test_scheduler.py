@@ -30,7 +30,7 @@ def describe(name, processes=3, evaluation=None, **kwargs):
 
 def score(spec, episodes=12, **options):
     with make_evaluator(spec, episodes, **options) as player:
-        return [player.evaluate(mode=mode, seed=7) for mode in player.modes]
+        return [player.evaluate(mode=mode, seed=7) for mode in ("greedy", "sampled")]
 
 
 def list_tracks(folder):
@@ -59,11 +59,6 @@ def test_one_server_for_evaluations_gets_one_client_at_a_time(tmp_path, name):
 def test_instances_that_are_declared_apart_play_the_same_episodes_at_once(tmp_path, processes):
     at_once = score(describe("Crowd", processes, {"parallel": True}, folder=str(tmp_path), together=3))
     assert at_once == score(describe("Crowd", None, folder=str(tmp_path)))
-
-
-def test_a_long_final_evaluation_in_turn_names_the_field(monkeypatch):
-    monkeypatch.setattr("gala_worker.evaluation.results.result.SLOW_SECONDS", 0.0)
-    assert "spec.evaluation.parallel" in score(describe("Cue", None), 2)[0].describe_problems()["EvaluationInTurn"]
 
 
 @pytest.mark.parametrize("processes", [None, 3])

@@ -166,13 +166,12 @@ def _apply_options(plan: RunPlan, options: argparse.Namespace) -> RunPlan:
 
 def _play(evaluator: Evaluator, spec: RunSpec, mode: Mode, seed: int) -> Results:
     """Return the results of the model and of its controller, if any. After Ctrl-C, print the model's so far."""
-    from gala_worker.evaluation.evaluators import Player
-    from gala_worker.evaluation.final.pairing import OnEpisode, play_pairs
+    from gala_worker.evaluation.final.pairing import OnEpisode, play_episodes
     from gala_worker.evaluation.match import MatchListener
     from gala_worker.evaluation.results.result import EndedEpisodes
     from gala_worker.evaluation.scheduling.episode_list import PlayRequest
 
-    so_far, layout = EndedEpisodes(spec.environment.id, mode), evaluator.layout
+    so_far, is_paired = EndedEpisodes(spec.environment.id, mode), bool(spec.environment.controller) and not spec.trainer
     with Console(stderr=True).status("evaluating") as status:  # shown on terminals only
         show = throttle(PROGRESS_SECONDS, lambda progress: status.update(progress.description))
 
@@ -180,9 +179,7 @@ def _play(evaluator: Evaluator, spec: RunSpec, mode: Mode, seed: int) -> Results
             return evaluator.play(request, MatchListener(None, show, on_episode))
 
         try:
-            if spec.environment.controller is not None and isinstance(evaluator, Player):
-                return play_pairs(play, evaluator.restart, layout, mode=mode, seed=seed, on_episode=so_far.add)
-            return play(PlayRequest(layout.list_episodes(seed), mode=mode), so_far.add)
+            return play_episodes(play, evaluator.restart, evaluator.layout, mode, seed, so_far.add, is_paired=is_paired)
         except KeyboardInterrupt:
             if model := so_far.summarise().get("model"):
                 sys.stderr.write(f"interrupted; the partial score is: {format_evaluation(model.document())}\n")

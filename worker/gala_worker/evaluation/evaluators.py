@@ -7,13 +7,11 @@
 from __future__ import annotations
 
 import threading
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from types import TracebackType
-from typing import ClassVar, Final, Self
+from typing import Final, Self
 
 import torch
 from torch import Tensor
@@ -33,10 +31,7 @@ from gala_worker.evaluation.episodes import (
     make_evaluation_policy,
 )
 from gala_worker.evaluation.match import Match, MatchListener, Venue
-from gala_worker.evaluation.results.outcomes import (
-    MODEL,
-    Outcome,
-)
+from gala_worker.evaluation.results.outcomes import MODEL, Outcome
 from gala_worker.evaluation.results.progress import EvaluationProgress, ProgressCallback
 from gala_worker.evaluation.results.result import EvaluationResult, Mode, Results
 from gala_worker.evaluation.scheduling.choice import Traits, choose_evaluation, takes_simulator_seed
@@ -54,8 +49,6 @@ DEFAULT_CONTEXT: Final = EvaluationContext()
 class Evaluator(ABC):
     """A run's model and the means to score it. It has the seeded parameters until `load`. Close it after use."""
 
-    modes: ClassVar[tuple[Mode, ...]] = ("greedy", "sampled")
-    """The evaluation modes that it supports."""
     layout = EpisodeLayout(1)
 
     def __init__(self, flat: FlatState) -> None:
@@ -64,9 +57,7 @@ class Evaluator(ABC):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *error: object) -> None:
         self.close()
 
     @property
@@ -96,17 +87,19 @@ class Evaluator(ABC):
         self, *, mode: Mode, seed: int, stop: threading.Event | None = None, on_progress: ProgressCallback | None = None
     ) -> EvaluationResult:
         """Score the loaded parameters on the episodes that follow from `seed`. Raises as `play` does."""
-        return self.play(PlayRequest(self.layout.list_episodes(seed), mode=mode), MatchListener(stop, on_progress))[
-            MODEL
-        ]
+        request = PlayRequest(self.layout.list_episodes(seed), mode=mode)
+        return self.play(request, MatchListener(stop, on_progress))[MODEL]
 
     @abstractmethod
     def play(self, request: PlayRequest, listener: MatchListener, earlier: Sequence[Outcome] = ()) -> Results:
         """Let the request's players play its episodes. See `Match.play`, also for the errors."""
 
-    @abstractmethod
+    def restart(self) -> None:  # noqa: B027
+        """Close the simulators, if it has any. `play` makes new ones."""
+
     def close(self) -> None:
         """Release the evaluator's resources."""
+        self.restart()
 
 
 class Player(Evaluator):
@@ -135,7 +128,6 @@ class Player(Evaluator):
         traits = Traits.inspect(spec)._replace(is_periodic=context.is_periodic)
         traits = traits._replace(may_fork=traits.may_fork and opens_scene and endless_steps is None)
         choice = choose_evaluation(spec, episodes, traits)
-        self._could_be_parallel = choice.could_be_parallel
         self._local = LocalSlot(spec, context.creation_seed)
         self._remote = make_remote_slots(spec, choice.processes, context.creation_seed)
         earlier = [each for each in context.earlier if each.player == MODEL]
@@ -181,7 +173,7 @@ class Player(Evaluator):
         return self._local.open(None, count_simulators(self.layout.episodes))
 
     def play(self, request: PlayRequest, listener: MatchListener, earlier: Sequence[Outcome] = ()) -> Results:
-        began, check = time.monotonic(), self._batch_check
+        check = self._batch_check
         outcomes = Match(self._venue, request, listener).play(earlier)
         if check is not None:
             acted_singly = check.acts_singly
@@ -194,14 +186,12 @@ class Player(Evaluator):
             results[MODEL] = replace(
                 model,
                 scene_problem=self._local.scene_problem,
-                seconds_in_turn=time.monotonic() - began if self._could_be_parallel and not model.failures else 0.0,
                 batch_problem=check.problem if check else "",
                 blindness="" if check else self._blindness.run(),
             )
         return results
 
     def restart(self) -> None:
-        """Close the simulators. `play` makes new ones."""
         for slot in self._remote:
             slot.stop()
         self._local.stop()
@@ -217,8 +207,6 @@ class Player(Evaluator):
 
 class TrainerEvaluator(Evaluator):
     """Scores a model by calling a custom trainer's `evaluate`."""
-
-    modes = ("greedy",)
 
     def __init__(self, spec: RunSpec, device: torch.device) -> None:
         """Construct the trainer. Raises `SimulatorError` if that fails."""
@@ -238,17 +226,13 @@ class TrainerEvaluator(Evaluator):
                     on_progress(EvaluationProgress(len(returns)))
         if not returns:
             raise SimulatorError(f"{FIELD}: evaluate() gave no score; return a number, or several")
-        return {
-            MODEL: EvaluationResult(environment_id=self._name, mode=request.mode, returns=(*returns,), episode_steps=())
-        }
-
-    def close(self) -> None:
-        pass
+        result = EvaluationResult(environment_id=self._name, mode=request.mode, returns=(*returns,), episode_steps=())
+        return {MODEL: result}
 
 
 def evaluation_modes(spec: RunSpec) -> tuple[Mode, ...]:
     """Return the modes of the run's evaluator."""
-    return (Player if spec.trainer is None else TrainerEvaluator).modes
+    return ("greedy", "sampled") if spec.trainer is None else ("greedy",)
 
 
 def make_evaluator(

@@ -19,7 +19,7 @@ import logging
 import math
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -165,12 +165,11 @@ class EvaluationProcess:
         seed: int,
         stop: threading.Event | None = None,
         on_progress: ProgressCallback | None = None,
-        on_episode: Callable[[PlayedEpisode], None] = lambda episode: None,
     ) -> EvaluationResult:
         """Score `parameters` on the episodes that follow from `seed`. Raises as `play` does."""
         self.start(stop)
         request = PlayRequest(self.layout.list_episodes(seed), mode=mode)
-        return self.play(parameters, request, MatchListener(stop, on_progress, on_episode))[MODEL]
+        return self.play(parameters, request, MatchListener(stop, on_progress))[MODEL]
 
     def play(self, parameters: Parameters, request: PlayRequest, listener: MatchListener) -> Results:
         """Call `Evaluator.play`. An episode that kills the child counts as failed, and a new child plays the rest.

@@ -122,12 +122,6 @@ def _test_exactly(first: Any, second: Any) -> float:
 
     It assumes no distribution of the returns, which often have two values, or rare large ones.
     """
-    hits, total, size = int(first.sum()), int(first.sum() + second.sum()), len(first) + len(second)
-    return sum(
-        math.exp(_log_choose(total, k) + _log_choose(size - total, len(first) - k) - _log_choose(size, len(first)))
-        for k in range(hits, min(total, len(first)) + 1)
-    )
+    from scipy import stats  # it takes a second, and is rarely needed
 
-
-def _log_choose(n: int, k: int) -> float:
-    return math.lgamma(n + 1) - math.lgamma(k + 1) - math.lgamma(n - k + 1)
+    return float(stats.fisher_exact([[each.sum(), (~each).sum()] for each in (first, second)], "greater").pvalue)

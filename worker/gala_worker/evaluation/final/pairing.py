@@ -22,16 +22,19 @@ MIN_REPEATED_SHARE: Final = 1 / 3
 """A copy repeats about half of a player's episodes, since the shared simulator has played twice as many."""
 
 
-def play_pairs(
+def play_episodes(
     play: Callable[[PlayRequest, OnEpisode], Results],
     restart: Callable[[], None],
     layout: EpisodeLayout,
-    *,
     mode: Mode,
     seed: int,
     on_episode: OnEpisode,
+    *,
+    is_paired: bool,
 ) -> Results:
-    """Return both players' results. After `restart`, `play` must use new simulators. Raises: as `play` does."""
+    """Return the model's result, and if `is_paired` the controller's. `restart` gives `play` new simulators."""
+    if not is_paired:
+        return play(PlayRequest(layout.list_episodes(seed), mode=mode), on_episode)
     request, ended = PlayRequest(layout.list_episodes(seed), (MODEL, CONTROLLER), mode, True), list[PlayedEpisode]()
 
     def keep(episode: PlayedEpisode) -> None:

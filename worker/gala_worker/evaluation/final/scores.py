@@ -21,7 +21,7 @@ from gala.support.safe_json import number
 from gala_worker.checkpointing.model_file import StoredModel
 from gala_worker.evaluation.evaluators import evaluation_modes
 from gala_worker.evaluation.final import agreement, controller, verdict
-from gala_worker.evaluation.final.pairing import OnEpisode, play_pairs
+from gala_worker.evaluation.final.pairing import OnEpisode, play_episodes
 from gala_worker.evaluation.final.traces import select_traces
 from gala_worker.evaluation.match import MatchListener
 from gala_worker.evaluation.models.loading import evaluation_seed, find_endless_steps
@@ -127,7 +127,7 @@ class FinalScores:
     def _play(self, process: EvaluationProcess, player: str, mode: Mode, model: StoredModel) -> Results:
         """Play one pass; the first together with the controller. Raises: EvaluationFailed."""
         spec, seed = self._spec, evaluation_seed(self._plan)
-        is_paired = (player, mode) == (FINAL, "greedy") and spec.environment.controller and not spec.trainer
+        is_paired = (player, mode) == (FINAL, "greedy") and bool(spec.environment.controller) and not spec.trainer
         process.guard = make_guard(model.record, trained=True) if spec.environment.corrected else None
         self._progress({"event": "evaluating", "mode": mode, "episodes": spec.evaluation.episodes})
         name = f"{player} and controller" if is_paired else self._name(player, mode)
@@ -144,17 +144,9 @@ class FinalScores:
         def play(request: PlayRequest, on_episode: OnEpisode) -> Results:
             return process.play(model.tensors, request, MatchListener(None, show, on_episode))
 
-        results: Results
         try:
-            if is_paired:
-                process.start()
-                results = play_pairs(play, process.close, process.layout, mode=mode, seed=seed, on_episode=on_episode)
-            else:
-                results = {
-                    MODEL: process.evaluate(
-                        model.tensors, mode=mode, seed=seed, on_progress=show, on_episode=on_episode
-                    )
-                }
+            process.start()
+            results = play_episodes(play, process.close, process.layout, mode, seed, on_episode, is_paired=is_paired)
         except EvaluationFailed as error:
             self._progress({"event": "failed", "mode": mode, "reason": str(error)})
             raise

@@ -33,8 +33,6 @@ LOOP_STEPS: Final = 1_000
 much longer than the pauses of a game."""
 CHANCE_ERRORS: Final = 3.0
 MAX_LISTED_FAILURES: Final = 10
-SLOW_SECONDS: Final = 60.0
-"""The time of an evaluation in turn above which a notice names the faster way."""
 MAX_LISTED_RETURNS: Final = 10_000
 """The most returns in a JSON document, whose readers limit its size. Only the largest scenes play more episodes."""
 MAX_LISTED_NUMBERS: Final = 5_000
@@ -73,8 +71,6 @@ class EvaluationResult:
     """`BatchCheck.problem`."""
     blindness: str = ""
     """The result of `BlindnessCheck.run`."""
-    seconds_in_turn: float = field(default=0.0, compare=False)
-    """The time that it took, if `spec.evaluation.parallel` could have shortened it."""
     servers: Mapping[str, bool] = field(default_factory=connections.list_servers, compare=False)
 
     @classmethod
@@ -175,11 +171,6 @@ class EvaluationResult:
             problems["blind network"] = self.blindness
         if self.batch_problem:
             problems[Kind.DEPENDS_ON_BATCH] = self.batch_problem
-        if self.seconds_in_turn > SLOW_SECONDS:
-            problems[Kind.EVALUATION_IN_TURN] = (
-                f"the {self.mode} evaluation took {self.seconds_in_turn:,.0f} s in one simulator; if instances share "
-                "no server and no episode depends on earlier ones, set spec.evaluation.parallel: true to use several"
-            )
         if self.failures:
             first, ended = self.failures[0], len(self.played)
             score = f"the score is that of the other {ended:,}"

@@ -80,8 +80,6 @@ class Choice(NamedTuple):
     """The simulators that step together in the evaluation's process, unless they are a scene or have tasks."""
     processes: int
     """The worker processes, which have one simulator each. With 0, the simulators are in the evaluation's process."""
-    could_be_parallel: bool
-    """Whether setting `spec.evaluation.parallel` would give a final evaluation several processes."""
 
 
 def choose_evaluation(spec: RunSpec, episodes: int, traits: Traits) -> Choice:
@@ -105,12 +103,10 @@ def choose_evaluation(spec: RunSpec, episodes: int, traits: Traits) -> Choice:
     are_single = traits.may_fork and not (traits.is_independent or traits.is_batched)
     processes = min(allowed, most, EVALUATION_INDICES if traits.takes_index else most) if are_single else 0
 
-    is_undecided = are_single and parallel is None and not traits.is_periodic
     return Choice(
         # On a thread, the breakpoints of a custom network would compete with the learner's for the terminal.
         needs_child=spec.trainer is not None or traits.is_debugged or not traits.is_independent,
         tasks=tasks,
         vector_size=wanted if is_vector and parallel is not False and environment.controller is None else 1,
         processes=processes,
-        could_be_parallel=is_undecided and processes < 2 <= min(useful, environment.num_processes or size),
     )
