@@ -19,7 +19,7 @@ from gala_worker import export, finalize, players
 from gala_worker.checkpointing import model_file
 from gala_worker.checkpointing.model_file import load_pretrained
 from gala_worker.evaluation.models.loading import evaluation_seed
-from gala_worker.evaluation.scheduling.episode_list import Layout
+from gala_worker.evaluation.scheduling.episode_list import EpisodeLayout
 from gala_worker.training import checkpoint_manager
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("one_compute_thread")]
@@ -152,7 +152,7 @@ def test_a_kill_after_any_write_leaves_a_whole_model_that_is_not_worse(tmp_path,
     assert "verdict" in json.loads((copies[-3] / "card.json").read_text())["controller"]
 
 
-@pytest.mark.parametrize("layout", [Layout(100, seeds_each=True), Layout(100, width=32, is_scene=True)])
+@pytest.mark.parametrize("layout", [EpisodeLayout(100, seeds_each=True), EpisodeLayout(100, width=32, is_scene=True)])
 def test_the_best_model_is_chosen_on_other_episodes_than_those_of_the_verdict(tmp_path, monkeypatch, layout):
     run = make_run(tmp_path, "proportional", environment={"simulators": 32})
     monkeypatch.setattr(checkpoint_manager, "BackgroundEvaluator", periodic := Mock())
