@@ -11,7 +11,8 @@ import pytest
 
 import s3_server
 from gala import names, spec, storage
-from gala.code import ENV_DIRECTORY, ENV_PACKAGES, bundle
+from gala.code import bundle
+from gala.code.activation import ENV_DIRECTORY, ENV_PACKAGES
 from gala.errors import UsageError
 from gala.plan import plan
 from gala.remote import code as remote_code

@@ -24,7 +24,8 @@ import tenacity
 from humanize import naturalsize
 
 from gala import names, spec, storage
-from gala.code import PackedBundle, activation, bundle
+from gala.code import activation, bundle
+from gala.code.bundle import PackedBundle
 from gala.code.requirements import IndexUnavailableError
 from gala.errors import GalaError, UsageError, describe_io_error
 from gala.plan import RunPlan

@@ -7,18 +7,3 @@ user's modules and what they depend on; `selection`, `ignore_rules` and `reposit
 `activation` makes a bundle and its `requirements` usable: in a pod, in `gala run`, and when a stored run is evaluated.
 `requirement_lines` parses pip's input, and `pip_log` tells an outage of the package index from a mistake.
 """
-
-from gala.code.activation import ENV_DIRECTORY, ENV_PACKAGES, LocalCode, list_own_import_path, prepare_local, select
-from gala.code.bundle import PackedBundle
-from gala.code.packing import pack_run
-
-__all__ = [
-    "ENV_DIRECTORY",
-    "ENV_PACKAGES",
-    "LocalCode",
-    "PackedBundle",
-    "list_own_import_path",
-    "pack_run",
-    "prepare_local",
-    "select",
-]

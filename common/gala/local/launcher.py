@@ -18,7 +18,8 @@ from typing import Final
 
 from rich.console import Console
 
-from gala import code, names
+from gala import names
+from gala.code import activation
 from gala.display import remarks
 from gala.display.console import Display, create_console, print_line
 from gala.display.table import RunSnapshot
@@ -132,7 +133,7 @@ def start(
                     "spec.runPolicy.suspend: is true, so there is nothing to start; "
                     f"add {spell_override('spec.runPolicy.suspend', False)}"
                 )
-            packed = code.prepare_local(run, relative_to, files=files, echo=report)
+            packed = activation.prepare_local(run, relative_to, files=files, echo=report)
             run = packed.run
             if run.spec.storage is not None:
                 stored = StoredRun(directory, run, force=force, report=Display(console, live=False).log)

@@ -15,9 +15,10 @@ import yaml
 from humanize import naturalsize
 
 from gala import names, spec, storage
-from gala.code import PackedBundle, modules, pack_run, pod_checks, requirements
-from gala.code.bundle import SIZE_REMEDY, locate
+from gala.code import modules, pod_checks, requirements
+from gala.code.bundle import SIZE_REMEDY, PackedBundle, locate
 from gala.code.manifest import Manifest
+from gala.code.packing import pack_run
 from gala.errors import Problem, SpecError, UsageError
 from gala.names import LABEL_CODE
 from gala.pickled import code_file
@@ -110,7 +111,7 @@ class Shipment:
 def pack_document(
     document: Mapping[str, Any], file: Path | None, files: Mapping[str, bytes] | None = None
 ) -> PackedBundle | None:
-    """Pack the local files that a document needs in a cluster; see `gala.code.pack_run`. None if it needs none.
+    """Pack the local files that a document needs in a cluster; see `pack_run`. None if it needs none.
 
     A document without `spec.code` that sets PYTHONPATH for its pods has its own way to them, such as a volume.
     """

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from gala import names, spec, storage
-from gala.code import PackedBundle
+from gala.code.bundle import PackedBundle
 from gala.errors import GalaError, LoginError, SpecError, UnreachableError, UsageError, summarise_error
 from gala.experiment.backend import RunProgress
 from gala.experiment.folder import ExperimentFolder, describe_result_changes

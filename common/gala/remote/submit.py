@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import tenacity
 
 from gala import names, spec, storage
-from gala.code import PackedBundle
+from gala.code.bundle import PackedBundle
 from gala.errors import ForbiddenError, GalaError, Problem, RunError, SpecError, UnreachableError, UsageError
 from gala.placement import memory
 from gala.placement.resources import describe_gpu_starvation

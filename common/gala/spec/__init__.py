@@ -4,15 +4,14 @@ from gala.spec.checks.admission import check_new_document, find_cluster_problems
 from gala.spec.checks.advice import list_warnings
 from gala.spec.checks.changes import changed_common_fields, changed_immutable_fields, cluster_immutable_fields
 from gala.spec.code import Bundle, Code
-from gala.spec.environment import Controller, Environment, Wrapper
+from gala.spec.environment import Controller, Environment
 from gala.spec.evaluation import Evaluation, Limit
 from gala.spec.gossip import Gossip, Topology
-from gala.spec.hooks import Callback, Tracking
-from gala.spec.learning import Diagnostics, Hyperparameters
+from gala.spec.hooks import Tracking
+from gala.spec.learning import Hyperparameters
 from gala.spec.policy import Policy, Trainer
 from gala.spec.run import (
     OTHER_METADATA,
-    Checkpoint,
     GalaRun,
     Metadata,
     RunPolicy,
@@ -29,11 +28,8 @@ from gala.spec.supervision import Supervision
 __all__ = [
     "OTHER_METADATA",
     "Bundle",
-    "Callback",
-    "Checkpoint",
     "Code",
     "Controller",
-    "Diagnostics",
     "Environment",
     "Evaluation",
     "GalaRun",
@@ -49,7 +45,6 @@ __all__ = [
     "Topology",
     "Tracking",
     "Trainer",
-    "Wrapper",
     "add_name_suffix",
     "changed_common_fields",
     "changed_immutable_fields",

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from gala import spec
-from gala.code import ENV_DIRECTORY, bundle, list_own_import_path, prepare_local, requirements, select
-from gala.code.activation import ENV_PACKAGES
+from gala.code import bundle, requirements
+from gala.code.activation import ENV_DIRECTORY, ENV_PACKAGES, list_own_import_path, prepare_local, select
 from gala.errors import UsageError
 from ports import free_ports
 from scripted_server import Response, serve

@@ -8,7 +8,8 @@ import pytest
 
 from gala import spec
 from gala.api.documents import build_document
-from gala.code import bundle, pack_run
+from gala.code import bundle
+from gala.code.packing import pack_run
 from gala.errors import SpecError, UsageError
 from user_project import write_document, write_files
 

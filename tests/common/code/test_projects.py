@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 from gala import spec
-from gala.code import bundle, pack_run, pod_checks, requirements
+from gala.code import bundle, pod_checks, requirements
 from gala.code.manifest import Manifest
+from gala.code.packing import pack_run
 from gala.errors import SpecError
 from user_project import write_document, write_files, write_wheel
 

@@ -5,7 +5,8 @@ import os
 import pytest
 
 from gala import spec
-from gala.code import bundle, pack_run
+from gala.code import bundle
+from gala.code.packing import pack_run
 from user_project import commit_files, git, write_document, write_files
 
 

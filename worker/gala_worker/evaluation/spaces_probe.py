@@ -14,7 +14,8 @@ from typing import Any, Final, NamedTuple
 import cloudpickle
 import gymnasium
 
-from gala import code, names
+from gala import names
+from gala.code import activation
 from gala.errors import GalaError, SimulatorError, describe_exception
 from gala.processes.child import ChildDied, ChildTimedOut, send_to_parent
 from gala.spec import Environment, Supervision
@@ -68,10 +69,10 @@ def read_spaces(
     """
     inherited = {key: value for key, value in os.environ.items() if key != names.ENV_OUTPUT_DIR}
     variables = {**inherited, **variables}
-    if packages := variables.get(code.ENV_PACKAGES):  # the requirements of the run's spec.code
+    if packages := variables.get(activation.ENV_PACKAGES):  # the requirements of the run's spec.code
         variables["PYTHONPATH"] = os.pathsep.join(filter(None, (packages, variables.get("PYTHONPATH"))))
     seconds = max(DEFAULT_START_SECONDS, (supervision or Supervision()).start_timeout_seconds or 0)
-    options = {"variables": variables, "directory": variables.get(code.ENV_DIRECTORY) or None, "is_quiet": True}
+    options = {"variables": variables, "directory": variables.get(activation.ENV_DIRECTORY) or None, "is_quiet": True}
     try:
         answer: Any = UserCodeChild.call(_send_spaces, environment, timeout_seconds=seconds, **options)
         result: EnvironmentSpaces | str = pickle.loads(answer) if isinstance(answer, bytes) else answer

@@ -18,7 +18,8 @@ from typing import BinaryIO, Final
 import aiohttp
 
 from gala import names
-from gala.code import PackedBundle, activation, bundle
+from gala.code import activation, bundle
+from gala.code.bundle import PackedBundle
 from gala.formats import notices
 from gala.hosts import protocol
 from gala.hosts.protocol import REPORT_SECONDS, LearnerReport

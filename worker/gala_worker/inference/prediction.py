@@ -20,8 +20,9 @@ import torch
 from gymnasium.vector import utils as batching
 from torch import Tensor
 
-from gala import code, names
+from gala import names
 from gala import spec as specs
+from gala.code import activation
 from gala.errors import CheckpointError, SpecError, UsageError, translate_read_errors
 from gala.formats.conventions import unwraps
 from gala.pickled import code_file
@@ -297,7 +298,7 @@ def _load(path: Path, env: Any, *, best: bool, trained: bool, environment: Mappi
     code_file.select(folder, needed.model_dump(mode="json"))
     with_code = next((each for each in found.parents[:3] if os.path.isdir(each / names.CODE_DIRECTORY)), None)  # noqa: PTH112
     if with_code is not None:  # a model file that was copied alone uses the modules that can be imported
-        code.select(with_code, spec)
+        activation.select(with_code, spec)
     predictor: Predictor | TrainerPredictor
     if spec.trainer is None and spec.policy.critic is not None:
         spaces, described = _find_spaces(spec, env, environment), model.description

@@ -12,7 +12,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from gala import code, names
+from gala import names
+from gala.code import activation
 from gala.errors import CheckpointError, RunError, UsageError, translate_read_errors
 from gala.pickled import code_file
 from gala.plan import SEEDS_PER_LEARNER, RunPlan
@@ -50,7 +51,7 @@ def open_plan(run_dir: Path) -> RunPlan:
         raise UsageError(f"{run_dir / names.PLAN_FILE}: cannot be read: it is not UTF-8 text") from error
     plan = RunPlan.from_json(text)
     code_file.select(run_dir, plan.spec.model_dump(mode="json"))
-    code.select(run_dir, plan.spec)
+    activation.select(run_dir, plan.spec)
     return plan_file.migrate(plan, run_dir)
 
 
@@ -59,7 +60,7 @@ def enter_code_folder() -> None:
 
     An environment may open its data files by relative paths.
     """
-    if folder := os.environ.get(code.ENV_DIRECTORY):
+    if folder := os.environ.get(activation.ENV_DIRECTORY):
         os.chdir(folder)
 
 
