@@ -166,6 +166,7 @@ def test_a_slow_simulator_keeps_its_share_of_the_minibatches():
 def test_a_learner_with_slow_simulators_keeps_most_of_its_share_of_the_model(independent):
     """Each rank's gradient moves one parameter of its own, by the learning rate at every step."""
     options = {"learners": 3, "simulators": 2, "spec": {"gossip": {"peerTimeoutSeconds": 120}}}
+    options["hyper"] = {"learningRateSchedule": "constant"}
     tapes = [[Tape(seconds=[seconds], spread=0.3) for _ in range(2)] for seconds in (2, 2, 10)]
     with make_run(
         "Tape", FIRST_STEPS + 400, independent=independent, make_environments=tapes.__getitem__, **options

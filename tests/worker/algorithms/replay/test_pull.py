@@ -55,7 +55,7 @@ def test_a_resume_does_not_set_the_correction_back(tmp_path):
     environment = {"id": "controlled_plants:Oven", "simulators": 4, "controller": controller}
     spec = {"algorithm": "GALA-SAC", "learners": 1, "totalSteps": 1000, "environment": environment}
     spec |= {"policy": {"hiddenSizes": [16], "critic": {"hiddenSizes": [32, 32]}}}
-    spec |= {"hyperparameters": {"minibatchSteps": 32, "learningRate": 0.003}}
+    spec |= {"hyperparameters": {"minibatchSteps": 32, "learningRate": 0.003, "learningRateSchedule": "constant"}}
     corrections = []
     for steps in (800, 816):
         with VirtualRun(spec, folder=tmp_path) as run:

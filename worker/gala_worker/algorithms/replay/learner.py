@@ -97,7 +97,10 @@ class ReplayLearner(GossipAlgorithm):
     def learn(self, counters: Counters, *, measure: bool) -> ReplayUpdate:
         """Collect `rolloutLength` steps for each simulator, and learn and exchange meanwhile. It ends with the run."""
         ring, experience, trainable = self.ring, self.experience, self.setup.flat.trainable
-        self._learning_rate = scheduled_learning_rate(self._hyper, self.fraction_done(counters))
+        progress, warm_up = self.fraction_done(counters), self.pace.first_steps / self.plan.spec.total_steps
+        if self._hyper.learning_rate_schedule == "settling" and warm_up < 1:  # a short run is mostly its warm-up
+            progress = (progress - warm_up) / (1 - warm_up)
+        self._learning_rate = scheduled_learning_rate(self._hyper, progress)
         self._rate_factor = min(MAX_RATE_FACTOR, 1 / min(1.0, max(ring.retention, 0.01)))
         self._norms, before = [], trainable.clone() if measure else None
         size, made, kept = self._hyper.rollout_length * self._acting.num_rows, 0, 0

@@ -37,7 +37,7 @@ class Pace:
 
     def __init__(self, ratio: float, *, first_steps: int, recorded_steps: int, run_steps: int) -> None:
         """The `run_steps` that have been made so far earn nothing."""
-        self._ratio, self._first_steps, self._recorded = ratio, first_steps, recorded_steps
+        self._ratio, self.first_steps, self._recorded = ratio, first_steps, recorded_steps
         self._counted, self.owed = run_steps, 0.0
         self.made = self.dropped = 0
         """The gradient steps that this process has made, and those that it was too slow for."""
@@ -46,7 +46,7 @@ class Pace:
 
     def count_earned(self, run_steps: int) -> float:
         """Return the gradient steps that a learner owes for the run's first steps."""
-        steps = max(0, run_steps - self._first_steps)
+        steps = max(0, run_steps - self.first_steps)
         return self._ratio * (steps + min(self._recorded, RECORDED_PER_STEP * steps))
 
     def earn(self, run_steps: int) -> None:
@@ -60,7 +60,7 @@ class Pace:
 
     def begin_turn(self, now: float, round_steps: int, *, was_present: bool) -> None:
         """Start a turn, and drop a backlog. That counts as `dropped` if the learner `was_present` while it grew."""
-        most = max(self.count_earned(self._first_steps + MAX_OWED_ROUNDS * round_steps), EXCHANGE_STEPS)
+        most = max(self.count_earned(self.first_steps + MAX_OWED_ROUNDS * round_steps), EXCHANGE_STEPS)
         if self.owed > most + EXCHANGE_STEPS:
             self.dropped += int(self.owed - most) * was_present
             self.owed = most
