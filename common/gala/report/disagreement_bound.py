@@ -54,20 +54,13 @@ def read_graph(run: Run) -> GossipGraph:
     return graph
 
 
-def compute_radius_bound(num_learners: int, update_norm: float, beta: float, period: int = 1) -> float:
-    """Return the largest ||X - mean|| (Frobenius) right after mixing, for local updates of norm <= `update_norm`."""
-    return math.sqrt(num_learners) * update_norm * (period / (1 - beta**period) - 1)
-
-
 def compute_pairwise_bound(num_learners: int, update_norm: float, beta: float, period: int = 1) -> float:
     """Return the largest ||x - m|| between a learner and its neighbours' messages just before mixing.
 
     At that point each learner has added one more update, so the ball's radius is radius + sqrt(n) u. Two rows of a
     matrix with that norm are at most sqrt(2) times as far apart, as is the root mean square over several rows.
     """
-    return math.sqrt(2) * (
-        compute_radius_bound(num_learners, update_norm, beta, period) + math.sqrt(num_learners) * update_norm
-    )
+    return math.sqrt(2 * num_learners) * update_norm * period / (1 - beta**period)
 
 
 @dataclass(frozen=True, slots=True)

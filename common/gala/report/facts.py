@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import itertools
 import math
-from dataclasses import dataclass
 from statistics import fmean
 from typing import NamedTuple
 
-from gala.display.table import RunSnapshot
 from gala.formats import comparison, notices, worker_status
 from gala.formats.run_events import CODE_EVENT
 from gala.formats.simulator_restarts import RestartTally
@@ -24,72 +22,19 @@ _CLEAN_EXITS = frozenset({"finished", "stopped", "left"})
 """Events that mark a clean exit of a learner process."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LearnerFacts:
-    """A row of the per-learner table."""
-
-    rank: int
-    role: str
-    state: str
-    last: Record
-    """The learner's last train record."""
-    share: float
-    """The learner's fraction of all steps."""
-    steps_per_second: float
-    """The mean over its whole running time."""
-    mean_return: float
-    mixing_share: float
-    """The fraction of mixing opportunities at which it mixed."""
-    gossip_share: float
-    """The fraction of its running time that the learner thread spent on gossip."""
-    restarts: int
-    unreadable_lines: int
+def get_step_budget(run: Run) -> int | None:
+    """Return the spec's total steps; None if unknown, or if the run has ended early, as at its target score."""
+    return get_integer(run.spec, "totalSteps") if run.ends_at is None else None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RunFacts:
-    """The summary of a run."""
-
-    state: str
-    global_steps: int
-    total_steps: int | None
-    """The step budget; None if unknown, or if the run stopped early at its target score."""
-    wall_seconds: float
-    """The run's duration, with its start and its final evaluation."""
-    steps_per_second: float
-    """The total over all learners, averaged over the time of training."""
-    mean_return: float
-    """The mean of the recent training episodes, averaged over the learners that are still active at the end."""
-    updated: float
-    """Unix seconds of the newest record."""
-    scores: dict[str, Record]
-    verdict: Verdict | None
-    learners: tuple[LearnerFacts, ...]
+def get_steps_per_second(run: Run) -> float:
+    """Return the total over all learners, averaged over the time of training."""
+    return run.global_steps / run.wall_seconds if run.wall_seconds > 0 and run.global_steps else math.nan
 
 
-def compute_run_facts(run: Run, shown: RunSnapshot) -> RunFacts:
-    """Compute the numbers for a run's header and tables. Those that other views have too are taken from `shown`."""
-    total = sum(get_integer(learner.last, "steps") or 0 for learner in run.learners)
-    states = {row.rank: row.state for row in shown.learners}
-    learners = tuple(_compute_learner_facts(run, learner, total, states) for learner in run.learners)
-    wall = run.wall_seconds
-    times = [
-        get_number(r, "time")
-        for one in run.learners
-        for r in (*one.train[-1:], *one.events[-1:], *one.evaluations[-1:])
-    ]
-    return RunFacts(
-        state=shown.state,
-        global_steps=run.global_steps,
-        total_steps=get_integer(run.spec, "totalSteps") if run.ends_at is None else None,
-        wall_seconds=shown.wall_seconds,
-        steps_per_second=run.global_steps / wall if wall > 0 and run.global_steps else math.nan,
-        mean_return=get_number(shown.mean_return),
-        updated=max((time for time in times if not math.isnan(time)), default=math.nan),
-        scores=get_latest_scores(run),
-        verdict=read_verdict(get_final_card(run)),
-        learners=learners,
-    )
+def get_verdict(run: Run) -> Verdict | None:
+    """Return that of the final model, if it has one."""
+    return read_verdict(get_final_card(run))
 
 
 def get_training_return(run: Run) -> float:
@@ -224,26 +169,6 @@ def get_frames_per_step(run: Run) -> int | None:
     if run.has_trainer or not is_atari:
         return None
     return get_integer(run.spec, "environment", "kwargs", "frameskip") or 4
-
-
-def _compute_learner_facts(
-    run: Run, learner: LearnerRecords, total_steps: float, states: dict[int, str]
-) -> LearnerFacts:
-    last = learner.last
-    mixes, skips = get_number(last, "gossip", "mixes"), get_number(last, "gossip", "skips")
-    return LearnerFacts(
-        rank=learner.rank,
-        role=run.role(learner.rank),
-        state=states.get(learner.rank, "removed"),
-        last=last,
-        share=get_number(last, "steps") / total_steps if total_steps else math.nan,
-        steps_per_second=compute_rate(learner, "steps"),
-        mean_return=get_number(last, worker_status.LATEST_RETURN),
-        mixing_share=mixes / (mixes + skips) if mixes + skips > 0 else math.nan,
-        gossip_share=compute_rate(learner, "gossip", "seconds"),
-        restarts=count_restarts(run, learner),
-        unreadable_lines=learner.unreadable_lines,
-    )
 
 
 def compute_rate(learner: LearnerRecords, *counter: str) -> float:

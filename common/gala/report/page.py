@@ -10,18 +10,21 @@ from importlib import resources
 
 from gala.display.table import RunSnapshot
 from gala.formats.worker_status import DISCARDED_STEPS, INFO, SUCCESS_RATE
-from gala.report.disagreement_bound import DisagreementBound, compute_disagreement_bound
+from gala.report.disagreement_bound import compute_disagreement_bound
 from gala.report.facts import (
-    RunFacts,
-    compute_run_facts,
+    count_restarts,
     count_simulator_restarts,
     get_comparison,
     get_evaluation_error,
     get_frames_per_step,
     get_info_keys,
+    get_latest_scores,
     get_network,
     get_notices,
+    get_step_budget,
+    get_steps_per_second,
     get_training_mean,
+    get_verdict,
 )
 from gala.report.read import Record, Run, get_integer, get_number
 from gala.report.render.canvas import Plot, get_swatch_class, use_report_style
@@ -49,18 +52,17 @@ RETURN_AXES = {"Return against steps": "globalSteps", "Return against wall-clock
 
 def render_runs(runs: Sequence[Run], snapshots: Sequence[RunSnapshot]) -> str:
     """Return the HTML page about one run, or comparing several."""
-    facts = list(map(compute_run_facts, runs, snapshots))
     labels = label_runs(runs)
     with use_report_style():
         if len(runs) == 1:
             title = labels[0]
-            body = _render_header(runs[0], facts[0], labels[0]) + _render_body(runs[0], facts[0])
+            body = _render_header(runs[0], snapshots[0], labels[0]) + _render_body(runs[0], snapshots[0])
         else:
             title = f"{len(runs)} runs"
-            body = _render_comparison(runs, facts, labels)
-            for i, (run, fact, label) in enumerate(zip(runs, facts, labels, strict=True)):
+            body = _render_comparison(runs, snapshots, labels)
+            for i, (run, now, label) in enumerate(zip(runs, snapshots, labels, strict=True)):
                 summary = f"<summary>{render_swatch(get_swatch_class(i))}{escape(label)}</summary>"
-                body += f'<details class="run">{summary}{_render_header(run, fact)}{_render_body(run, fact)}</details>'
+                body += f'<details class="run">{summary}{_render_header(run, now)}{_render_body(run, now)}</details>'
     return render_document(title, body, render_stamp(runs[0]))
 
 
@@ -93,7 +95,7 @@ def label_runs(runs: Sequence[Run]) -> list[str]:
     return [run.name if names.count(run.name) == 1 else f"{run.name} ({run.directory})" for run in runs]
 
 
-def _render_header(run: Run, facts: RunFacts, title: str = "") -> str:
+def _render_header(run: Run, shown: RunSnapshot, title: str = "") -> str:
     """Return a run's header with its configuration, state and summary tiles. `title` is the page heading, if any."""
     what = [
         run.algorithm,
@@ -110,20 +112,21 @@ def _render_header(run: Run, facts: RunFacts, title: str = "") -> str:
     when = []
     if not math.isnan(get_number(run.state, "startTime")):
         when.append(f"started {format_timestamp(get_number(run.state, 'startTime'))}")
-    if not math.isnan(facts.updated):
-        when.append(f"last record {format_timestamp(facts.updated)}")
-    badge = render_badge(facts.state, is_good=facts.verdict is None or facts.verdict.look == "better")
+    newest = (it for one in run.learners for it in (*one.train[-1:], *one.events[-1:], *one.evaluations[-1:]))
+    if times := [time for record in newest if not math.isnan(time := get_number(record, "time"))]:
+        when.append(f"last record {format_timestamp(max(times))}")
+    badge = render_badge(shown.state, is_good=(verdict := get_verdict(run)) is None or verdict.look == "better")
     heading = f'<p class="kicker">GALA report</p><h1>{escape(title)}</h1>' if title else ""
     return (
         f'<header>{heading}<p class="what">{escape(" · ".join(what))}</p>'
-        f'<p class="when">{badge}{escape(", ".join(when))}</p>{_render_progress(facts)}</header>'
-        f'<dl class="tiles">{"".join(_render_tiles(run, facts))}</dl>{"".join(_render_remarks(run, facts))}'
+        f'<p class="when">{badge}{escape(", ".join(when))}</p>{_render_progress(run)}</header>'
+        f'<dl class="tiles">{"".join(_render_tiles(run, shown))}</dl>{"".join(_render_remarks(run))}'
     )
 
 
-def _render_remarks(run: Run, facts: RunFacts) -> Iterator[str]:
-    if facts.verdict and facts.verdict.fallback:
-        yield f'<p class="warning"><b>{escape(facts.verdict.fallback)}</b></p>'
+def _render_remarks(run: Run) -> Iterator[str]:
+    if (verdict := get_verdict(run)) and verdict.fallback:
+        yield f'<p class="warning"><b>{escape(verdict.fallback)}</b></p>'
     if error := get_evaluation_error(run):
         yield f'<p class="warning">The final model is saved but has no score: {escape(error)}</p>'
     if network := get_network(run):
@@ -133,9 +136,8 @@ def _render_remarks(run: Run, facts: RunFacts) -> Iterator[str]:
     yield from (render_note(f"Notice: {notice}") for notice in get_notices(run))
 
 
-def _render_episode_tiles(run: Run, facts: RunFacts) -> Iterator[str]:
-    """Yield the success rate and the `info` values: those of the newest greedy evaluation, or else of training."""
-    score = facts.scores.get("greedy", {})
+def _render_episode_tiles(run: Run, score: Record) -> Iterator[str]:
+    """Yield the success rate and the `info` values: those of the evaluation `score`, or else of training."""
     evaluated = f"{'final' if score.get('final') else 'latest'} evaluation, greedy"
     for name, path in (("Success rate", (SUCCESS_RATE,)), *((key, (INFO, key)) for key in get_info_keys(run))):
         value, detail = get_number(score, *path), evaluated
@@ -145,21 +147,22 @@ def _render_episode_tiles(run: Run, facts: RunFacts) -> Iterator[str]:
             yield render_tile(name, format_percent(value) if path == (SUCCESS_RATE,) else format_score(value), detail)
 
 
-def _render_progress(facts: RunFacts) -> str:
-    if not facts.total_steps:
+def _render_progress(run: Run) -> str:
+    if not (budget := get_step_budget(run)):
         return ""
-    share = min(facts.global_steps / facts.total_steps, 1.0)
-    label = f"{format_percent(share)} of {format_compact(facts.total_steps)} steps"
+    share = min(run.global_steps / budget, 1.0)
+    label = f"{format_percent(share)} of {format_compact(budget)} steps"
     bar = f'<span style="width:{100 * share:.1f}%"></span>'
     return f'<div class="progress" role="img" aria-label="{escape(label)}">{bar}</div>'
 
 
-def _render_tiles(run: Run, facts: RunFacts) -> Iterator[str]:
-    if verdict := facts.verdict:
+def _render_tiles(run: Run, shown: RunSnapshot) -> Iterator[str]:
+    scores, budget = get_latest_scores(run), get_step_budget(run)
+    if verdict := get_verdict(run):
         yield render_tile(verdict.title, verdict.label, verdict.detail, f"verdict {verdict.look}")
     if get_evaluation_error(run):
         yield render_tile("Final score", "none", "the evaluation failed")
-    for mode, score in facts.scores.items():
+    for mode, score in scores.items():
         name = f"{'Final' if score.get('final') else 'Latest'} score{'' if run.has_trainer else f', {mode}'}"
         about = "by its trainer" if run.has_trainer else _describe_score(score)
         yield render_tile(name, format_score(get_number(score, "meanReturn")), about)
@@ -169,24 +172,24 @@ def _render_tiles(run: Run, facts: RunFacts) -> Iterator[str]:
         yield render_tile(
             "Controller", format_score(get_number(found, "meanReturn")), _describe_score({**found, "final": True})
         )
-    if not facts.scores:
-        yield render_tile("Training return", format_score(facts.mean_return), "the run's recent episodes")
+    if not scores:
+        yield render_tile("Training return", format_score(get_number(shown.mean_return)), "the run's recent episodes")
     if (tally := count_simulator_restarts(run)).restarts:
         restarts = format_plural(tally.restarts, "simulator restart")
         yield render_tile("Episodes cut off", f"{tally.share:.1%}", f"in training, by {restarts}")
-    yield from _render_episode_tiles(run, facts)
+    yield from _render_episode_tiles(run, scores.get("greedy", {}))
     frames = get_frames_per_step(run)
-    detail = [f"of {format_compact(facts.total_steps)}"] if facts.total_steps else []
-    detail += [f"{format_compact(facts.global_steps * frames)} frames"] if frames else []
+    detail = [f"of {format_compact(budget)}"] if budget else []
+    detail += [f"{format_compact(run.global_steps * frames)} frames"] if frames else []
     if discarded := get_integer(run.card, DISCARDED_STEPS):
         detail.append(f"{format_compact(discarded)} discarded")
-    yield render_tile("Steps", format_compact(facts.global_steps), " · ".join(detail))
-    yield render_tile("Steps per second", format_count(facts.steps_per_second), "all learners, in training")
-    yield render_tile("Time", format_duration(facts.wall_seconds), "")
-    former = sum(learner.rank not in run.ranks for learner in facts.learners)
-    detail = [format_plural(sum(learner.restarts for learner in facts.learners), "restart")]
+    yield render_tile("Steps", format_compact(run.global_steps), " · ".join(detail))
+    yield render_tile("Steps per second", format_count(get_steps_per_second(run)), "all learners, in training")
+    yield render_tile("Time", format_duration(shown.wall_seconds), "")
+    former = sum(learner.rank not in run.ranks for learner in run.learners)
+    detail = [format_plural(sum(count_restarts(run, learner) for learner in run.learners), "restart")]
     detail += [f"{former} removed"] if former else []
-    recorded = sum(learner.rank in run.ranks and bool(learner.last) for learner in facts.learners)
+    recorded = sum(learner.rank in run.ranks and bool(learner.last) for learner in run.learners)
     yield render_tile("Learners with records", f"{recorded} of {run.num_learners}", " · ".join(detail))
 
 
@@ -199,23 +202,20 @@ def _describe_score(score: Record) -> str:
     return " · ".join(parts)
 
 
-def _render_body(run: Run, facts: RunFacts) -> str:
-    bound = compute_disagreement_bound(run) if run.gossips else None
-    drawn = "".join(render_figure(plot) for plot in _draw_plots(run, bound) if plot)
+def _render_body(run: Run, shown: RunSnapshot) -> str:
+    drawn = "".join(render_figure(plot) for plot in _draw_plots(run) if plot)
     drawn = drawn or _render_empty(
         "Nothing is recorded yet. The first lines appear seconds after a learner has started."
     )
-    rows = tables.render_learners(run, facts.learners) + tables.render_ball_note(facts, bound) if facts.learners else ""
-    rows = f"<section><h3>Learners</h3>{rows}</section>" if rows else ""
     return (
-        f"{controller.render_controller(run, facts.verdict)}{episodes.render_episodes(run)}"
+        f"{controller.render_controller(run, get_verdict(run))}{episodes.render_episodes(run)}"
         f'<section class="plots">{drawn}</section>'
-        f"{rows}{time_shares.render_time_shares(run)}"
+        f"{tables.render_learners(run, shown)}{time_shares.render_time_shares(run)}"
         f"{tables.render_edges(run)}{tables.render_events(run)}{tables.render_spec(run)}{tables.render_origin(run)}"
     )
 
 
-def _draw_plots(run: Run, bound: DisagreementBound | None) -> Iterator[Plot | None]:
+def _draw_plots(run: Run) -> Iterator[Plot | None]:
     frames = plots.describe_frames(run)
     seed = get_integer(run.spec, "seed")
     one_run = "One run." if seed is None else f"One run, seed {seed}."
@@ -226,7 +226,7 @@ def _draw_plots(run: Run, bound: DisagreementBound | None) -> Iterator[Plot | No
     yield plots.plot_throughput(run)
     if run.num_learners > 1:
         if run.gossips:
-            yield plots.plot_disagreement(run, bound)
+            yield plots.plot_disagreement(run, compute_disagreement_bound(run))
         yield plots.plot_topology(run)
         yield plots.plot_staleness(run)
     yield from plots.plot_trainer_metrics(run)
@@ -244,14 +244,14 @@ def _draw_plots(run: Run, bound: DisagreementBound | None) -> Iterator[Plot | No
     yield timeline.plot_timeline(run)
 
 
-def _render_comparison(runs: Sequence[Run], facts: Sequence[RunFacts], labels: Sequence[str]) -> str:
+def _render_comparison(runs: Sequence[Run], snapshots: Sequence[RunSnapshot], labels: Sequence[str]) -> str:
     environments = sorted({run.environment for run in runs if run.environment})
     what = " · ".join(environments[:4]) + (" · …" if len(environments) > 4 else "")
     head = f'<header><p class="kicker">GALA report</p><h1>{len(runs)} runs side by side</h1>'
     head += f'<p class="what">{escape(what)}</p></header>'
     if len(environments) > 1:
         head += '<p class="warning">These runs use different environments: their returns cannot be compared.</p>'
-    table = tables.render_comparison(runs, facts, labels) + tables.render_seed_summary(runs)
+    table = tables.render_comparison(runs, snapshots, labels) + tables.render_seed_summary(runs)
     drawn = "".join(render_figure(plot) for plot in _draw_comparison_plots(runs, labels) if plot)
     drawn = drawn or _render_empty("None of these runs has recorded anything yet.")
     return f'{head}<section class="runs">{table}</section><section class="plots">{drawn}</section><h2>Each run</h2>'

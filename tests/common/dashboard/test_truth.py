@@ -23,8 +23,8 @@ from gala.dashboard.model import RunDetail, RunHistory
 from gala.errors import NotFoundError
 from gala.report.clock import load_run
 from gala.report.run_figures.timeline import plot_timeline
+from gala.run_folder.snapshot import read_snapshot
 from local_run import a_run
-from report_page import compute_facts
 from waiting import PATIENCE_SECONDS, eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(900)]
@@ -119,7 +119,7 @@ def test_an_undisturbed_ring_of_eight_on_busy_cores_shows_no_fault(tmp_path: Pat
     assert " 0 of 8 learners," not in run.terminal.partition("network:")[2]
 
     records, opened = load_run(run.path), TrainingRun(run.path)
-    report = compute_facts(records)
+    report = read_snapshot(records)
     assert last.row.mean_return == run.history.curve[-1].mean == report.mean_return
     assert (last.row.steps, last.row.score) == (opened.steps, opened.score)
     assert f"{report.global_steps:,} steps" in run.terminal

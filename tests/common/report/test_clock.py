@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from gala.report import clock, read, series
-from report_page import compute_facts
+from gala.report.facts import count_restarts
 from synthetic_run import STARTED, SyntheticRun
 
 
@@ -66,7 +66,7 @@ def test_a_clock_set_back_does_not_shorten_the_run(tmp_path: Path, is_restarted:
         metrics.write_text("".join(json.dumps(record) + "\n" for record in records))
     found = clock.load_run(run.directory)
     assert found.wall_seconds == pytest.approx(expected, abs=6)
-    assert [one.restarts for one in compute_facts(found).learners] == [int(is_restarted)] * 2
+    assert [count_restarts(found, one) for one in found.learners] == [int(is_restarted)] * 2
 
 
 def test_the_shared_clock_counts_slow_updates_but_not_machine_sleep() -> None:

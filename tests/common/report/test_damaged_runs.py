@@ -9,7 +9,8 @@ import pytest
 import yaml
 
 from gala.report import read, series
-from report_page import assert_self_contained, compute_facts, write
+from gala.run_folder.snapshot import read_snapshot
+from report_page import assert_self_contained, write
 from synthetic_run import FILES, SyntheticRun
 
 pytestmark = pytest.mark.slow
@@ -77,7 +78,7 @@ def test_a_run_is_identified_with_any_one_file_missing(tmp_path: Path, missing: 
     (run.directory / missing).unlink()
     found = read.read_run(run.directory)
     assert (found.name, found.environment, found.num_learners) == ("pong", "ALE/Pong-v5", 2)
-    assert compute_facts(found).state == "Succeeded"
+    assert read_snapshot(found).state == "Succeeded"
 
 
 def test_a_run_that_has_just_started_says_so(tmp_path: Path) -> None:

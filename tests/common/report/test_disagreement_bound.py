@@ -13,7 +13,6 @@ from gala.report.clock import load_run
 from gala.report.disagreement_bound import (
     compute_disagreement_bound,
     compute_pairwise_bound,
-    compute_radius_bound,
 )
 from gala.topology import beta, mixing_matrix, period
 from synthetic_run import SyntheticRun
@@ -46,14 +45,16 @@ def test_no_sequence_of_bounded_updates_leaves_the_ball(kind: str, size: int) ->
             farthest = max(farthest, float(np.linalg.norm(x[:, None] - x[None], axis=2).max()))
             x = matrices[k % p] @ x
             widest = max(widest, float(np.linalg.norm(x - x.mean(axis=0))))
-    assert widest <= compute_radius_bound(size, 1.0, b, p) * (1 + 1e-9) + 1e-9
+    radius = compute_pairwise_bound(size, 1.0, b, p) / math.sqrt(2) - math.sqrt(size)  # before the last update
+    assert widest <= radius * (1 + 1e-9) + 1e-9
     assert farthest <= compute_pairwise_bound(size, 1.0, b, p)
     if kind == "Ring":  # the adversary is optimal on a ring, so the bound is tight
-        assert widest == pytest.approx(compute_radius_bound(size, 1.0, b, p), rel=1e-3, abs=1e-9)
+        assert widest == pytest.approx(radius, rel=1e-3, abs=1e-9)
 
 
 def test_radius_is_the_papers_for_a_static_topology() -> None:
-    assert compute_radius_bound(4, 0.5, 0.75) == pytest.approx(math.sqrt(4) * 0.5 * 0.75 / 0.25)
+    radius = math.sqrt(4) * 0.5 * 0.75 / 0.25
+    assert compute_pairwise_bound(4, 0.5, 0.75) == pytest.approx(math.sqrt(2) * (radius + math.sqrt(4) * 0.5))
 
 
 def test_learners_that_mix_less_often_may_be_further_apart(tmp_path: Path) -> None:

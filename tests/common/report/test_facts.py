@@ -10,8 +10,9 @@ import pytest
 import yaml
 
 from gala.report.clock import load_run
+from gala.report.facts import compute_rate, count_restarts, get_latest_scores
 from gala.report.run_figures import tables
-from report_page import compute_facts
+from gala.run_folder.snapshot import read_snapshot
 from synthetic_run import STARTED, SyntheticRun
 
 
@@ -19,7 +20,8 @@ def test_only_a_process_after_an_unclean_exit_counts_as_a_restart(tmp_path: Path
     made = SyntheticRun(tmp_path, learners=2, finished=False, crash=(1, 100.0, 150.0))
     resumed = {"kind": "event", "event": "resumed", "time": STARTED + 700, "rank": 0, "incarnation": 9}
     made.append(0, json.dumps({**resumed, "event": "stopped", "incarnation": 1}) + "\n" + json.dumps(resumed) + "\n")
-    assert [learner.restarts for learner in compute_facts(load_run(made.directory)).learners] == [0, 1]
+    run = load_run(made.directory)
+    assert [count_restarts(run, learner) for learner in run.learners] == [0, 1]
 
 
 def test_a_learners_throughput_is_its_steps_over_its_running_time(tmp_path: Path) -> None:
@@ -28,15 +30,16 @@ def test_a_learners_throughput_is_its_steps_over_its_running_time(tmp_path: Path
     for record in records:
         record["stepsPerSecond"] = 0.0  # smoothed and sampled, so it must not be used
     made.write("learner-0/metrics.jsonl", "".join(json.dumps(record) + "\n" for record in records))
-    (learner,) = compute_facts(load_run(made.directory)).learners
-    assert learner.steps_per_second == pytest.approx(600, rel=0.01)
+    (learner,) = load_run(made.directory).learners
+    assert compute_rate(learner, "steps") == pytest.approx(600, rel=0.01)
 
 
 def test_the_mixing_share_is_of_the_updates_after_which_a_learner_could_mix(tmp_path: Path) -> None:
     made = SyntheticRun(tmp_path, learners=2, seconds=50)
     last = {"kind": "train", "time": STARTED + 60, "wallSeconds": 60, "gossip": {"mixes": 30, "skips": 10}}
     made.append(0, json.dumps(last) + "\n")
-    assert compute_facts(load_run(made.directory)).learners[0].mixing_share == 0.75
+    run = load_run(made.directory)
+    assert "<td>75\u202f%</td>" in tables.render_learners(run, read_snapshot(run))
 
 
 def test_scores_over_seeds_come_with_their_mean_and_standard_deviation(tmp_path: Path) -> None:
@@ -51,8 +54,8 @@ def test_scores_over_seeds_come_with_their_mean_and_standard_deviation(tmp_path:
 
 def test_the_score_of_an_extended_run_is_not_final(tmp_path: Path) -> None:
     made = SyntheticRun(tmp_path, learners=1)
-    assert all(score.get("final") for score in compute_facts(load_run(made.directory)).scores.values())
+    assert all(score.get("final") for score in get_latest_scores(load_run(made.directory)).values())
     made.spec["totalSteps"] *= 2
     document = yaml.safe_load((made.directory / "galarun.yaml").read_text())
     made.write("galarun.yaml", yaml.safe_dump({**document, "spec": made.spec}))
-    assert not any(score.get("final") for score in compute_facts(load_run(made.directory)).scores.values())
+    assert not any(score.get("final") for score in get_latest_scores(load_run(made.directory)).values())

@@ -13,7 +13,8 @@ import yaml
 from gala.report import clock, facts, read, series
 from gala.report.render.canvas import SERIES, Canvas, use_report_style
 from gala.report.run_figures import compare, plots, ring, tables, timeline
-from report_page import Page, assert_self_contained, compute_facts, write
+from gala.run_folder.snapshot import read_snapshot
+from report_page import Page, assert_self_contained, write
 from synthetic_run import SyntheticRun
 
 
@@ -60,7 +61,7 @@ def test_a_ring_whose_recorded_updates_all_have_the_norm_0_has_a_page(tmp_path: 
         file.write_text(re.sub(r'"updateNorm": [^,}]+', '"updateNorm": 0.0', file.read_text()))
     page = write(tmp_path, run)
     assert "Learners" in page.headings()
-    assert "The largest last measurement" not in page.text
+    assert "ε-ball bound" not in page.text
 
 
 def test_the_page_loads_nothing_and_repeats_no_id(pong: tuple[SyntheticRun, Page]) -> None:
@@ -154,7 +155,7 @@ def test_more_runs_than_colours_get_distinct_styles(tmp_path: Path) -> None:
     assert plot is not None
     assert len({swatch for swatch, _ in plot.legend}) == len(runs)
     assert len(set(re.findall(r'style="fill: none; ([^"]*stroke: var\(--series-0\)[^"]*)"', plot.svg))) == 3
-    table = tables.render_comparison(runs, [compute_facts(run) for run in runs], labels)
+    table = tables.render_comparison(runs, [read_snapshot(run) for run in runs], labels)
     assert len(set(re.findall(r'<i class="swatch ([^"]*)">', table))) == len(runs)
 
 

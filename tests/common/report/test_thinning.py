@@ -8,9 +8,10 @@ import pytest
 import gala
 from gala.report import facts, read, thinning
 from gala.report.clock import align_clocks, load_run
+from gala.report.facts import count_restarts
 from gala.report.series import build_curve
 from gala_worker.observability.metrics import MetricsWriter
-from report_page import compute_facts, write
+from report_page import write
 from synthetic_run import SyntheticRun
 
 LIMIT = 32
@@ -47,7 +48,7 @@ def test_thinning_changes_neither_the_summary_nor_the_gaps(long_run):
         assert facts.compute_rate(learner, "steps") == pytest.approx(facts.compute_rate(complete, "steps"))
     curves = [build_curve(learner, "wallSeconds", "entropy") for learner in thinned.learners]
     assert [curve.x.size - curve.known.x.size for curve in curves] == [0, 1]
-    assert [learner.restarts for learner in compute_facts(thinned).learners] == [0, 1]
+    assert [count_restarts(thinned, learner) for learner in thinned.learners] == [0, 1]
 
 
 @pytest.mark.slow

@@ -6,9 +6,6 @@ from html.parser import HTMLParser
 from pathlib import Path
 
 from gala import report
-from gala.report.facts import RunFacts, compute_run_facts
-from gala.report.read import Run
-from gala.run_folder.snapshot import read_snapshot
 from synthetic_run import SyntheticRun
 
 
@@ -57,10 +54,6 @@ class Page(HTMLParser):
         titles = [data for tag, data in self.texts if tag == "h3"]
         found = [data for tag, data in self.texts if tag == "figcaption"]
         return dict(zip(titles, found, strict=False))  # figures come before the other sections
-
-
-def compute_facts(run: Run) -> RunFacts:
-    return compute_run_facts(run, read_snapshot(run))
 
 
 def write(tmp_path: Path, *runs: SyntheticRun | Path) -> Page:

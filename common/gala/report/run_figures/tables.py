@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from statistics import mean, stdev
 from typing import Any, Final
 
 import yaml
 
+from gala.display.table import RunSnapshot
+from gala.formats.worker_status import LATEST_RETURN
 from gala.report.comparison import CODE, flatten, group_seeds
-from gala.report.disagreement_bound import DisagreementBound, compute_pairwise_bound, compute_radius_bound
-from gala.report.facts import LearnerFacts, RunFacts, get_code, get_latest_scores
-from gala.report.read import Record, Run, get_integer, get_number
+from gala.report.facts import (
+    compute_rate,
+    count_restarts,
+    get_code,
+    get_latest_scores,
+    get_steps_per_second,
+    get_verdict,
+)
+from gala.report.read import LearnerRecords, Record, Run, get_integer, get_number
 from gala.report.render.canvas import get_swatch_class
 from gala.report.render.formats import (
     DASH,
@@ -36,86 +44,55 @@ QUIET_EVENTS = frozenset({"checkpoint", "ring", "correction"})
 """Events that are too frequent or too technical for the event table."""
 
 
-def render_learners(run: Run, facts: Sequence[LearnerFacts]) -> str:
-    """Render the table with each learner's progress and communication."""
-    columns, explanation = (_GOSSIP_COLUMNS, _GOSSIP_NOTE) if run.gossips else (_EXCHANGE_COLUMNS, _EXCHANGE_NOTE)
-    rows = [[cell(one) for cell in columns.values()] for one in facts]
-    return render_table(columns, rows) + render_note(explanation) + _render_skipped_note(facts)
-
-
-def _format_state(facts: LearnerFacts) -> str:
-    return facts.state + (f" ({facts.unreadable_lines} unreadable lines)" if facts.unreadable_lines else "")
-
-
-def _format_updates(facts: LearnerFacts) -> str:
-    skipped = get_number(facts.last, "skippedUpdates")
-    notes = f" ({format_count(skipped)} skipped)" if skipped > 0 else ""
-    return format_compact(get_number(facts.last, "updates")) + notes
-
-
-def _render_skipped_note(facts: Sequence[LearnerFacts]) -> str:
-    """Render a note on skipped updates; "" if there were none."""
-    if not any(get_integer(one.last, "skippedUpdates") for one in facts):
+def render_learners(run: Run, shown: RunSnapshot) -> str:
+    """Render the section with each learner's progress and communication; "" without learners."""
+    states = {row.rank: row.state for row in shown.learners}
+    total = sum(get_integer(learner.last, "steps") or 0 for learner in run.learners)
+    if not (rows := [_format_learner(run, one, states.get(one.rank, "removed"), total) for one in run.learners]):
         return ""
-    return render_note(
-        "Skipped updates discarded a gradient because rewards, observations or gradients were not finite or too large; "
-        "see the learner's log."
-    )
+    notes = [_LEARNERS_NOTE + (_GOSSIP_NOTE if run.gossips else _EXCHANGE_NOTE)]
+    notes += [_SKIPPED_NOTE] if any(get_integer(one.last, "skippedUpdates") for one in run.learners) else []
+    table = render_table(rows[0], [list(row.values()) for row in rows])
+    return f"<section><h3>Learners</h3>{table}{''.join(map(render_note, notes))}</section>"
 
 
-Columns = Mapping[str, Callable[[LearnerFacts], str]]
-"""Column heading -> function that formats a learner's cell."""
-_IDENTITY_COLUMNS: Final[Columns] = {"Rank": lambda one: str(one.rank), "State": _format_state}
-_PROGRESS_COLUMNS: Final[Columns] = {
-    "Steps": lambda one: format_compact(get_number(one.last, "steps")),
-    "Share": lambda one: format_percent(one.share),
-    "Steps/s": lambda one: format_compact(one.steps_per_second),
-    "Updates": _format_updates,
-    "Return": lambda one: format_score(one.mean_return),
-    "Staleness": lambda one: format_compact(get_number(one.last, "gossip", "stalenessUpdates")),
-}
-_EXCHANGE_COLUMNS: Final[Columns] = {
-    **_IDENTITY_COLUMNS,
-    "Role": lambda one: one.role,
-    **_PROGRESS_COLUMNS,
-    "Exchange time": lambda one: format_percent(one.gossip_share, 1),
-    "Restarts": lambda one: str(one.restarts),
-}
-_EXCHANGE_NOTE: Final = (
+def _format_learner(run: Run, learner: LearnerRecords, state: str, total_steps: int) -> dict[str, str]:
+    """Return a learner's cells by their headings."""
+    last, skipped = learner.last, get_number(learner.last, "skippedUpdates")
+    cells = {
+        "Rank": str(learner.rank),
+        "State": state + (f" ({learner.unreadable_lines} unreadable lines)" if learner.unreadable_lines else ""),
+        **({} if run.gossips else {"Role": run.role(learner.rank)}),
+        "Steps": format_compact(get_number(last, "steps")),
+        "Share": format_percent(get_number(last, "steps") / (total_steps or math.nan)),
+        "Steps/s": format_compact(compute_rate(learner, "steps")),
+        "Updates": format_compact(get_number(last, "updates")) + f" ({format_count(skipped)} skipped)" * (skipped > 0),
+        "Return": format_score(get_number(last, LATEST_RETURN)),
+        "Staleness": format_compact(get_number(last, "gossip", "stalenessUpdates")),
+    }
+    if run.gossips:
+        mixes, skips = get_number(last, "gossip", "mixes"), get_number(last, "gossip", "skips")
+        cells["‖x − m‖"] = format_compact(get_number(last, "gossip", "disagreement"))
+        cells["‖x − m‖ / ‖x‖"] = format_percent(get_number(last, "gossip", "relativeDisagreement"), 2)
+        cells["Mixed after"] = format_percent(mixes / (mixes + skips or math.nan))
+    time = format_percent(compute_rate(learner, "gossip", "seconds"), 1)
+    cells["Gossip time" if run.gossips else "Exchange time"] = time
+    return cells | {"Restarts": str(count_restarts(run, learner))}
+
+
+_LEARNERS_NOTE: Final = (
     "Latest values. Return: mean of the learner's recent episodes. Steps/s: mean over the run. Staleness is in "
-    "updates. Exchange time: share of the learner thread's time, including waiting for other ranks."
+    "updates. "
 )
-_GOSSIP_COLUMNS: Final[Columns] = {
-    **_IDENTITY_COLUMNS,
-    **_PROGRESS_COLUMNS,
-    "‖x − m‖": lambda one: format_compact(get_number(one.last, "gossip", "disagreement")),
-    "‖x − m‖ / ‖x‖": lambda one: format_percent(get_number(one.last, "gossip", "relativeDisagreement"), 2),
-    "Mixed after": lambda one: format_percent(one.mixing_share),
-    "Gossip time": lambda one: format_percent(one.gossip_share, 1),
-    "Restarts": lambda one: str(one.restarts),
-}
+_EXCHANGE_NOTE: Final = "Exchange time: share of the learner thread's time, including waiting for other ranks."
 _GOSSIP_NOTE: Final = (
-    "Latest values. Return: mean of the learner's recent episodes. Steps/s: mean over the run. Staleness is in "
-    "updates. Mixed after: share of mixing opportunities at which every live neighbour had sent a new message. "
+    "Mixed after: share of mixing opportunities at which every live neighbour had sent a new message. "
     "Gossip time: share of the learner thread's time."
 )
-
-
-def render_ball_note(facts: RunFacts, ball: DisagreementBound | None) -> str:
-    """Render the epsilon-ball's current numbers; "" if there is no bound or no measurement."""
-    measured = [value for one in facts.learners if (value := get_number(one.last, "gossip", "disagreement")) > 0]
-    if ball is None or not ball.bound.last or not measured:  # GALA-SAC's first updates have the norm 0
-        return ""
-    limit = ball.bound.last
-    # The bound is proportional to the update norm.
-    update = limit / compute_pairwise_bound(ball.num_learners, 1.0, ball.beta, ball.period)
-    within = compute_radius_bound(ball.num_learners, update, ball.beta, ball.period)
-    return render_note(
-        f"ε-ball: with β = {ball.beta:.3f} and local updates of at most {format_compact(update)}, synchronous gossip "
-        f"keeps the {ball.num_learners} learners together within {format_compact(within)} of their common mean "
-        f"(Frobenius norm), and ‖x − m‖ before a mixing below {format_compact(limit)}. The largest last measurement "
-        f"is {format_compact(max(measured))}: {format_percent(max(measured) / limit)} of that."
-    )
+_SKIPPED_NOTE: Final = (
+    "Skipped updates discarded a gradient because rewards, observations or gradients were not finite or too large; "
+    "see the learner's log."
+)
 
 
 def render_edges(run: Run) -> str:
@@ -210,7 +187,7 @@ def render_origin(run: Run) -> str:
     return render_note(" · ".join([*parts, *([f"run {uid}"] if uid else []), str(run.directory)]))
 
 
-def render_comparison(runs: Sequence[Run], facts: Sequence[RunFacts], labels: Sequence[str]) -> str:
+def render_comparison(runs: Sequence[Run], snapshots: Sequence[RunSnapshot], labels: Sequence[str]) -> str:
     """Render the table with each run's state, throughput and scores."""
     head = [
         "Run", "State", "Environment", "Greedy", "Sampled", "Of human", "Training return", "Learners", "Seed", "Steps",
@@ -218,29 +195,29 @@ def render_comparison(runs: Sequence[Run], facts: Sequence[RunFacts], labels: Se
     ]  # fmt: skip
     one_environment = len({run.environment for run in runs}) == 1
     rows = []
-    for run, fact, label in zip(runs, facts, labels, strict=True):
-        greedy, sampled = fact.scores.get("greedy"), fact.scores.get("sampled")
+    for run, shown, label in zip(runs, snapshots, labels, strict=True):
+        greedy, sampled = map(get_latest_scores(run).get, ("greedy", "sampled"))
         rows.append(
             [
                 label,
-                fact.state,
+                shown.state,
                 run.environment or DASH,
                 _format_evaluation(greedy),
                 _format_evaluation(sampled),
                 format_percent(get_number(greedy or sampled, "humanNormalised")),
-                format_score(fact.mean_return),
+                format_score(get_number(shown.mean_return)),
                 str(run.num_learners),
                 str(run.spec.get("seed", DASH)),
-                format_compact(fact.global_steps),
-                format_duration(fact.wall_seconds),
-                format_compact(fact.steps_per_second),
+                format_compact(run.global_steps),
+                format_duration(shown.wall_seconds),
+                format_compact(get_steps_per_second(run)),
             ]
         )
     if one_environment:  # the page header names it
         for row in (head, *rows):
             del row[2]
-    if any(fact.verdict for fact in facts):
-        verdicts = (f"{it.verdict.label} {it.verdict.detail}" if it.verdict else DASH for it in facts)
+    if any(judged := list(map(get_verdict, runs))):
+        verdicts = (f"{it.label} {it.detail}" if it else DASH for it in judged)
         for row, cell in zip((head, *rows), ("Verdict", *verdicts), strict=True):
             row.insert(1, cell)
     return render_table(head, rows, [get_swatch_class(i) for i in range(len(runs))]) + render_note(

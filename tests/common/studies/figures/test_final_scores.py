@@ -12,8 +12,8 @@ from gala import scores
 from gala.report import experiment
 from gala.report.read import get_number
 from gala.report.render.formats import THIN
+from gala.run_folder.snapshot import read_snapshot
 from gala.studies.figures import convergence
-from report_page import compute_facts
 from synthetic_experiment import SyntheticExperiment, captions, summary, write
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_figures")]
@@ -78,7 +78,7 @@ def test_a_lost_learner_does_not_count_in_the_final_training_return(tmp_path: Pa
     entry = experiment.read_experiment(made.directory).entries[0]
     assert entry.run is not None
     assert convergence.get_final_return(entry, "training") == get_number(entry.run.learners[0].last, "meanReturn")
-    assert compute_facts(entry.run).mean_return == get_number(entry.run.learners[0].last, "meanReturn")
+    assert read_snapshot(entry.run).mean_return == get_number(entry.run.learners[0].last, "meanReturn")
 
 
 def test_a_run_whose_returns_became_nan_has_not_converged(tmp_path: Path) -> None:
