@@ -216,14 +216,13 @@ def _render_body(run: Run, shown: RunSnapshot) -> str:
 
 
 def _draw_plots(run: Run) -> Iterator[Plot | None]:
-    frames = plots.describe_frames(run)
     seed = get_integer(run.spec, "seed")
     one_run = "One run." if seed is None else f"One run, seed {seed}."
-    caption = f"{RETURN_CAPTION}. {plots.describe_lines(run, plots.RETURN.path, noisy=False)} {one_run} {frames}"
+    caption = f"{RETURN_CAPTION}. {one_run}"
     yield from (plots.plot_learners(run, title, [plots.RETURN], x, caption) for title, x in RETURN_AXES.items())
     yield plots.plot_evaluations(run)
     yield from plots.plot_episode_values(run)
-    yield plots.plot_throughput(run)
+    yield plots.plot_learners(run, "Throughput", [plots.THROUGHPUT], "wallSeconds", "Steps per second.")
     if run.num_learners > 1:
         if run.gossips:
             yield plots.plot_disagreement(run, compute_disagreement_bound(run))
@@ -232,13 +231,11 @@ def _draw_plots(run: Run) -> Iterator[Plot | None]:
     yield from plots.plot_trainer_metrics(run)
     yield plots.plot_learners(
         run, "Losses", [plots.POLICY_LOSS, plots.VALUE_LOSS], "globalSteps",
-        "Losses of the last update before each record. "
-        f"{plots.describe_lines(run, plots.POLICY_LOSS.path)} {frames}",
+        "Losses of the last update before each record.",
     )  # fmt: skip
     yield plots.plot_learners(
         run, "Entropy and gradients", [plots.ENTROPY, plots.GRADIENT_NORM], "globalSteps",
-        "Lower entropy means less random actions. The gradient norm is measured before clipping. "
-        f"{plots.describe_lines(run, plots.ENTROPY.path)} {frames}",
+        "Lower entropy means less random actions. The gradient norm is measured before clipping.",
     )  # fmt: skip
     yield from plots.plot_ppo(run)
     yield timeline.plot_timeline(run)
@@ -259,7 +256,7 @@ def _render_comparison(runs: Sequence[Run], snapshots: Sequence[RunSnapshot], la
 
 def _draw_comparison_plots(runs: Sequence[Run], labels: Sequence[str]) -> Iterator[Plot | None]:
     frames = plots.describe_frames(*runs)
-    lines = "Lines: smoothed mean over a run's learners. One seed per run."
+    lines = "Lines: mean over a run's learners, smoothed if long. One seed per run."
     caption = f"{RETURN_CAPTION}. One seed per run. {frames}"
     yield from (compare.plot_quantity(runs, labels, it, plots.RETURN, x, caption) for it, x in RETURN_AXES.items())
     yield compare.plot_evaluations(runs, labels, "greedy")
@@ -269,7 +266,7 @@ def _draw_comparison_plots(runs: Sequence[Run], labels: Sequence[str]) -> Iterat
             runs, labels, name, what, "globalSteps", f"Reported by the trainers' update(). {lines}"
         )
     yield compare.plot_quantity(
-        runs, labels, "Throughput", plots.TOTAL_THROUGHPUT, "wallSeconds",
+        runs, labels, "Throughput", plots.THROUGHPUT, "wallSeconds",
         "Steps per second, summed over a run's active learners.",
     )  # fmt: skip
     yield compare.plot_quantity(

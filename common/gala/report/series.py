@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 import numpy as np
 import numpy.typing as npt
 
-from gala.report.metrics import RETURN, combine_learners, select_current
+from gala.report.metrics import RETURN, build_run_curve, combine_learners, select_current
 from gala.report.read import LearnerRecords, get_number
 
 Array = npt.NDArray[np.float64]
@@ -132,67 +131,24 @@ def smooth_curve(full: Curve, buckets: int = 80) -> Curve:
     return Curve(np.array([x for x, _ in points]), np.array([y for _, y in points]))
 
 
-@dataclass(frozen=True, slots=True)
-class CurveSpread:
-    """Several curves on one grid; all [G]. NaN where fewer than half of the curves have a value."""
-
-    x: Array
-    mean: Array
-    low: Array
-    high: Array
-    total: Array
-    """The sum of the curves that have a value."""
-
-    @property
-    def curve(self) -> Curve:
-        """The mean as a curve."""
-        return Curve(self.x, self.mean)
+def build_spread(learners: Sequence[LearnerRecords], x: str, *y: str) -> tuple[Curve, Array, Array]:
+    """Return the dashboard's mean over the learners of the value at path `y`, and the lowest and highest values."""
+    places, mean, low, high = np.reshape(build_run_curve(learners, x, ".".join(y)), (-1, 4)).T
+    return Curve(places, mean), low, high
 
 
-def aggregate_curves(curves: Sequence[Curve]) -> CurveSpread | None:
-    """Return the mean, minimum, maximum and sum of the curves on a common grid; None if all are empty."""
-    curves = [one for one in curves if one]
-    if not curves:
-        return None
-    known_at = [one.known.x for one in curves]  # the grid covers only x with values
-    start, stop = min(float(x[0]) for x in known_at), max(float(x[-1]) for x in known_at)
-    is_line = any(x.size > 1 for x in known_at)  # single points are merged and drawn as one dot
-    grid = np.linspace(start, stop, GRID_POINTS) if is_line and stop > start else np.array([stop])
-    values, lows, highs = (
-        np.stack(rows) for rows in zip(*(_resample_on_grid(one, grid) for one in curves), strict=True)
-    )
-    known = np.isfinite(values)
-    count = known.sum(axis=0)
-    total = np.where(known, values, 0.0).sum(axis=0)
-    enough = count * 2 >= len(curves)
-    mean = np.where(enough, total / np.maximum(count, 1), np.nan)
-    low = np.where(enough, np.where(known, lows, np.inf).min(axis=0), np.nan)
-    high = np.where(enough, np.where(known, highs, -np.inf).max(axis=0), np.nan)
-    return CurveSpread(grid, mean, low, high, np.where(count > 0, total, np.nan))
-
-
-def _resample_on_grid(one: Curve, grid: Array) -> tuple[Array, Array, Array]:
-    """Return the mean, minimum and maximum in each grid cell. Cells without a point are interpolated."""
-    finite = np.isfinite(one.y)
-    x, y = one.x[finite], one.y[finite]
-    first, last = np.flatnonzero(finite)[[0, -1]]
-    # The gaps are included so that nothing is interpolated across them.
-    between = np.interp(grid, one.x[first : last + 1], one.y[first : last + 1], left=np.nan, right=np.nan)
-    # Extend the end values slightly, because learners report at different times. Do not extend them if the learner
-    # explicitly reported no value there.
-    hold = 2 * float(np.median(np.diff(x))) if x.size > 1 else 0.0
-    if finite[0]:
-        between[(grid < x[0]) & (grid >= x[0] - hold)] = y[0]
-    if finite[-1]:
-        between[(grid > x[-1]) & (grid <= x[-1] + hold)] = y[-1]
-    cell = np.searchsorted((grid[:-1] + grid[1:]) / 2, x)
-    points = np.bincount(cell, minlength=grid.size)
-    sums = np.bincount(cell, weights=y, minlength=grid.size)
-    mean = np.where(points > 0, sums / np.maximum(points, 1), between)
-    low, high = mean.copy(), mean.copy()
-    np.minimum.at(low, cell, y)
-    np.maximum.at(high, cell, y)
-    return mean, low, high
+def add_curves(curves: Sequence[Curve]) -> Curve:
+    """Return the sum of the curves that have a value, on a common grid."""
+    if not (curves := [one for one in curves if one]):
+        return EMPTY
+    grid = np.unique(np.linspace(min(one.x[0] for one in curves), max(one.x[-1] for one in curves), GRID_POINTS))
+    rows = []
+    for one in curves:
+        # Extend the end values slightly, because learners report at different times.
+        hold = 2 * float(np.median(np.diff(one.x))) if one.x.size > 1 else math.inf
+        is_active = (grid >= one.x[0] - hold) & (grid <= one.x[-1] + hold)
+        rows.append(np.where(is_active, np.interp(grid, one.x, one.y), math.nan))
+    return Curve(grid, np.where(np.isnan(rows).all(axis=0), math.nan, np.nansum(rows, axis=0)))
 
 
 def compute_rolling_maximum(points: Curve, window: float) -> Curve:
@@ -200,13 +156,4 @@ def compute_rolling_maximum(points: Curve, window: float) -> Curve:
     known = points.known
     order = np.argsort(known.x, kind="stable")
     x, y = known.x[order], known.y[order]
-    result = np.empty_like(y)
-    candidates: deque[int] = deque()  # indices with falling y; the first is the maximum of the window
-    for i in range(x.size):
-        while candidates and y[candidates[-1]] <= y[i]:
-            candidates.pop()
-        candidates.append(i)
-        while x[candidates[0]] < x[i] - window:
-            candidates.popleft()
-        result[i] = y[candidates[0]]
-    return Curve(x, result)
+    return Curve(x, np.array([y[start : i + 1].max() for i, start in enumerate(np.searchsorted(x, x - window))]))

@@ -131,10 +131,25 @@ def test_a_zero_step_count_after_an_actor_restart_is_ignored() -> None:
 
 
 def test_single_points_of_several_learners_are_merged() -> None:
-    once = [series.Curve(np.array([x]), np.array([y])) for x, y in ((2027.0, 20.0), (2028.0, 30.0))]
-    together = series.aggregate_curves(once)
-    assert together is not None
-    assert (list(together.mean), list(together.low), list(together.high)) == ([25], [20], [30])
+    once = [read.LearnerRecords(rank=0, train=({"globalSteps": x, "y": y},)) for x, y in ((2027, 20), (2028, 30))]
+    mean, low, high = series.build_spread(once, "globalSteps", "y")
+    assert (list(mean.y), list(low), list(high)) == ([25], [20], [30])
+
+
+def test_the_band_keeps_a_spike_between_the_points_of_the_mean(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    trains = [[{"globalSteps": i + 1, "entropy": 7.0 * (i == spike)} for i in range(5000)] for spike in (2501, -1)]
+    learners = tuple(read.LearnerRecords(rank=rank, train=tuple(train)) for rank, train in enumerate(trains))
+    run = read.Run(directory=tmp_path, name="a", document={}, plan={}, state={}, card={}, learners=learners)
+    assert series.build_spread(learners, "globalSteps", "entropy")[2].max() == 0
+    monkeypatch.setattr(Canvas, "to_plot", lambda figure, *_: figure.panels[0].collections[0].get_paths()[0].vertices)
+    assert plots.plot_learners(run, "", [plots.ENTROPY], "globalSteps", "")[:, 1].max() == 7
+
+
+def test_a_sum_leaves_out_a_central_rank(tmp_path: Path) -> None:
+    made = SyntheticRun(tmp_path, learners=3, seconds=50)
+    made.write("galarun.yaml", yaml.safe_dump({"spec": {**made.spec, "algorithm": "IMPALA"}}))
+    curves = plots.build_curves(read.read_run(made.directory), plots.THROUGHPUT, "wallSeconds")
+    assert list(map(bool, curves)) == [False, True, True]
 
 
 def test_events_and_edges_are_listed(pong: tuple[SyntheticRun, Page]) -> None:
@@ -151,7 +166,7 @@ def test_more_runs_than_colours_get_distinct_styles(tmp_path: Path) -> None:
     labels = [f"run-{i}" for i in range(2 * len(SERIES) + 1)]
     runs = [clock.load_run(SyntheticRun(tmp_path, name, learners=1, seconds=60).directory) for name in labels]
     with use_report_style():
-        plot = compare.plot_quantity(runs, labels, "Throughput", plots.TOTAL_THROUGHPUT, "wallSeconds", "")
+        plot = compare.plot_quantity(runs, labels, "Throughput", plots.THROUGHPUT, "wallSeconds", "")
     assert plot is not None
     assert len({swatch for swatch, _ in plot.legend}) == len(runs)
     assert len(set(re.findall(r'style="fill: none; ([^"]*stroke: var\(--series-0\)[^"]*)"', plot.svg))) == 3

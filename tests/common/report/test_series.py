@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from gala.report.series import Curve, aggregate_curves, compute_rolling_maximum, downsample, smooth_curve
+from gala.report.series import Curve, add_curves, compute_rolling_maximum, downsample, smooth_curve
 
 
 def test_downsampling_keeps_extremes_ends_and_gaps() -> None:
@@ -31,48 +31,17 @@ def test_averaging_makes_noise_small_and_keeps_gaps() -> None:
     assert smooth_curve(few) is few
 
 
-def test_spread_is_over_the_learners_that_run() -> None:
+def test_a_sum_is_over_the_learners_that_run() -> None:
     x = np.arange(0.0, 101.0)
-    short = Curve(np.arange(0.0, 51.0), np.full(51, 30.0))
-    together = aggregate_curves([Curve(x, np.full(101, 10.0)), Curve(x, np.full(101, 20.0)), short])
-    assert together is not None
-    early, late = np.searchsorted(together.x, 25), np.searchsorted(together.x, 90)
-    assert together.mean[early] == pytest.approx(20)
-    assert (together.low[early], together.high[early], together.total[early]) == pytest.approx((10, 30, 60))
-    assert (together.low[late], together.high[late], together.total[late]) == pytest.approx((10, 20, 30))
-    assert together.mean[late] == pytest.approx(15)
+    down = Curve(x + 0.5, np.where((x > 70) & (x < 80), np.nan, 20.0))
+    total = add_curves([Curve(x, np.full(101, 10.0)), down, Curve(x[:51], np.full(51, 30.0))])
+    assert np.interp([0, 25, 60, 75, 100.5], total.x, total.y).tolist() == pytest.approx([60, 60, 30, 10, 30])
 
 
-def test_spread_keeps_a_spike_between_the_points_of_its_grid() -> None:
-    y = np.zeros(5000)
-    y[2501] = 7.0
-    together = aggregate_curves([Curve(np.arange(5000.0), y), Curve(np.arange(5000.0), np.zeros(5000))])
-    assert together is not None
-    assert np.nanmax(together.high) == 7.0
-
-
-def test_a_mean_starts_at_the_first_reported_value() -> None:
-    x = np.arange(5.0)
-    late = Curve(x, np.array([np.nan, np.nan, 1.0, 2.0, 3.0]))
-    together = aggregate_curves([late, late])
-    assert together is not None
-    assert (together.x[0], together.x[-1]) == (2.0, 4.0)
-
-
-def test_a_learner_has_no_part_in_a_mean_where_it_has_reported_no_value() -> None:
-    known = Curve(np.arange(5.0), np.ones(5))
-    together = aggregate_curves([known, Curve(known.x, np.array([np.nan, 9.0, 9.0, 9.0, np.nan]))])
-    assert together is not None
-    assert [float(np.interp(x, together.x, together.mean)) for x in (0, 2, 4)] == pytest.approx([1, 5, 1])
-
-
-def test_the_spread_of_empty_curves_is_none() -> None:
+def test_the_sum_of_empty_curves_is_empty() -> None:
     empty = Curve(np.empty(0), np.empty(0))
-    assert aggregate_curves([]) is None
-    assert aggregate_curves([empty, Curve(np.arange(3.0), np.full(3, np.nan))]) is None
-    one = aggregate_curves([Curve(np.array([5.0]), np.array([1.0])), empty])
-    assert one is not None
-    assert one.mean.tolist() == [1.0]
+    assert not add_curves([empty, Curve(np.arange(3.0), np.full(3, np.nan))])
+    assert add_curves([Curve(np.array([5.0]), np.array([1.0])), empty]).y.tolist() == [1.0]
 
 
 def test_rolling_maximum_forgets_after_its_window() -> None:

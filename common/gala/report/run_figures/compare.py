@@ -10,33 +10,29 @@ from gala.report.read import Run, get_number
 from gala.report.render.canvas import Canvas, Plot, get_colour, get_line_style, get_swatch_class
 from gala.report.run_figures.plots import (
     Quantity,
+    build_curves,
     build_evaluation_curve,
-    combine_curves,
     draw_aggregate_line,
-    set_log_axis,
     set_x_axis,
+    set_y_axis,
 )
-from gala.report.series import Curve
+from gala.report.series import add_curves, build_spread
 
 
 def plot_quantity(
     runs: Sequence[Run], labels: Sequence[str], title: str, what: Quantity, x: str, caption: str
 ) -> Plot | None:
     """Plot a logged quantity as each run's mean or sum over its learners."""
-    spreads = [combine_curves(run, what, x) for run in runs]
-    if not any(spreads):
+    lines = [
+        add_curves(build_curves(run, what, x)) if what.adds_up else build_spread(run.learners, x, *what.path)[0]
+        for run in runs
+    ]
+    if not any(lines):
         return None
-    figure = Canvas(what.axis)
-    axes = figure.panels[0]
-    lines: list[Curve] = []
-    for i, together in enumerate(spreads):
-        if together:
-            lines.append(Curve(together.x, together.total) if what.adds_up else together.curve)
-            draw_aggregate_line(axes, lines[-1], what, get_colour(i), get_line_style(i))
-    if what.log:
-        set_log_axis(axes, lines)
-    if what.adds_up:
-        axes.set_ylim(bottom=0)
+    figure = Canvas(what.axis + ", all learners" * what.adds_up)
+    for i, line in enumerate(lines):
+        draw_aggregate_line(figure.panels[0], line, what, get_colour(i), get_line_style(i))
+    set_y_axis(figure.panels[0], what, lines)
     set_x_axis(figure, x, lines)
     return figure.to_plot(title, caption, _build_legend(labels))
 

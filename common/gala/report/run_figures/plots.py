@@ -18,7 +18,6 @@ from gala.algorithms import A3C, IMPALA
 from gala.formats.worker_status import INFO, LATEST_RETURN, SUCCESS_RATE
 from gala.report.disagreement_bound import DisagreementBound
 from gala.report.facts import evaluation_records, get_frames_per_step, get_info_keys
-from gala.report.metrics import build_run_curve
 from gala.report.read import Record, Run, get_integer, get_number, get_numbers
 from gala.report.render.canvas import BAD, INK, MUTED, SERIES, Canvas, Plot, get_colour
 from gala.report.render.formats import format_compact
@@ -27,9 +26,9 @@ from gala.report.series import (
     EMPTY,
     Array,
     Curve,
-    CurveSpread,
-    aggregate_curves,
+    add_curves,
     build_curve,
+    build_spread,
     downsample,
     smooth_curve,
 )
@@ -59,8 +58,7 @@ class Quantity:
 
 
 RETURN = Quantity((LATEST_RETURN,), "training return", noisy=False)
-THROUGHPUT = Quantity(("stepsPerSecond",), "steps per second")
-TOTAL_THROUGHPUT = Quantity(("stepsPerSecond",), "steps per second, all learners", adds_up=True)
+THROUGHPUT = Quantity(("stepsPerSecond",), "steps per second", adds_up=True)
 DISAGREEMENT = Quantity(("gossip", "disagreement"), "‖x − m‖, logarithmic", log=True)
 RELATIVE_DISAGREEMENT = Quantity(("gossip", "relativeDisagreement"), "‖x − m‖ / ‖x‖, logarithmic", log=True)
 STALENESS_UPDATES = Quantity(("gossip", "stalenessUpdates"), "staleness, updates")
@@ -95,71 +93,46 @@ def plot_ppo(run: Run) -> Iterator[Plot | None]:
     ):
         recorded = [q for q in quantities if any(build_curve(one, "globalSteps", *q.path) for one in run.learners)]
         if recorded:
-            lines = describe_lines(run, recorded[0].path)
-            yield plot_learners(run, title, recorded, "globalSteps", f"{caption} {lines}")
+            yield plot_learners(run, title, recorded, "globalSteps", caption)
 
 
-def plot_learners(run: Run, title: str, quantities: Sequence[Quantity], x: str, caption: str) -> Plot | None:
-    """Plot one panel per quantity: a thin line per learner, a thick mean, and a band from minimum to maximum."""
-    drawn = [[build_curve(learner, x, *quantity.path) for learner in run.learners] for quantity in quantities]
-    if not any(one for curves in drawn for one in curves):
+def plot_learners(
+    run: Run, title: str, quantities: Sequence[Quantity], x: str, caption: str, bound: Curve = EMPTY
+) -> Plot | None:
+    """Plot one panel per quantity: a thin line per learner, and a thick sum, or a mean with the range as a band.
+
+    The caption gets an explanation of these lines. `bound` is that of the epsilon-ball.
+    """
+    drawn = [build_curves(run, quantity, x) for quantity in quantities]
+    if not (reporting := {i for curves in drawn for i, one in enumerate(curves) if one}):
         return None
     figure = Canvas(*(quantity.axis for quantity in quantities), panel_height=190 if len(quantities) == 1 else 105)
     for axes, quantity, curves in zip(figure.panels, quantities, drawn, strict=True):
         draw_learner_lines(axes, quantity, curves)
-        _draw_mean_and_band(axes, quantity, curves, combine_curves(run, quantity, x))
-        if quantity.log:
-            set_log_axis(axes, curves)
+        if sum(map(bool, curves)) > 1:
+            _draw_together(axes, run, quantity, x, curves)
+        if bound:
+            axes.plot((line := downsample(bound)).x, line.y, color=BAD, linewidth=1.6, linestyle=(0, (5, 3)))
+        set_y_axis(axes, quantity, [*curves, bound])
     set_x_axis(figure, x, [one for curves in drawn for one in curves])
-    reporting = {i for curves in drawn for i, one in enumerate(curves) if one}
-    return figure.to_plot(title, caption, build_learners_legend(run, reporting=reporting))
+    legend = _build_legend(run, "all together" if quantities[0].adds_up else "mean", reporting)
+    caption = f"{caption} {_describe_lines(len(reporting), quantities[0])} {describe_frames(run)}"
+    return figure.to_plot(title, caption, (*legend, ("bound", "ε-ball bound")) if bound else legend)
 
 
-def plot_throughput(run: Run) -> Plot | None:
-    """Plot the steps per second of each learner, and their sum, against wall-clock time."""
-    curves = [
-        EMPTY if run.centre is not None and learner.rank == 0 else build_curve(learner, "wallSeconds", *THROUGHPUT.path)
-        for learner in run.learners
-    ]
-    together = aggregate_curves(curves)
-    if together is None:
-        return None
-    reporting = {i for i, one in enumerate(curves) if one}
-    figure = Canvas(THROUGHPUT.axis)
-    draw_learner_lines(figure.panels[0], THROUGHPUT, curves)
-    if len(reporting) > 1:
-        figure.panels[0].plot(together.x, together.total, color=INK, linewidth=2)
-    figure.panels[0].set_ylim(bottom=0)
-    set_x_axis(figure, "wallSeconds", curves)
-    caption = f"Steps per second of one learner. {describe_frames(run)}"
-    if len(reporting) > 1:
-        caption = (
-            f"Steps per second. Thin: each of {len(reporting)} learners, smoothed if long; thick: the sum over the "
-            f"active learners. {describe_frames(run)}"
-        )
-    return figure.to_plot("Throughput", caption, build_learners_legend(run, "all together", reporting))
+def build_curves(run: Run, quantity: Quantity, x: str) -> list[Curve]:
+    """Return each learner's curve. A central rank has no part in a sum, since it counts the others' steps."""
+    omitted = 0 if quantity.adds_up and run.centre is not None else None
+    curves = [EMPTY if one.rank == omitted else build_curve(one, x, *quantity.path) for one in run.learners]
+    return list(map(_mask_non_positive, curves)) if quantity.log else curves
 
 
 def plot_disagreement(run: Run, bound: DisagreementBound | None) -> Plot | None:
     """Plot each learner's distance from its neighbours' messages, with the epsilon-ball bound."""
-    curves = [_mask_non_positive(build_curve(learner, "wallSeconds", *DISAGREEMENT.path)) for learner in run.learners]
-    if not any(curves):
-        return None
-    figure = Canvas(DISAGREEMENT.axis)
-    axes = figure.panels[0]
-    draw_learner_lines(axes, DISAGREEMENT, curves)
-    _draw_mean_and_band(axes, DISAGREEMENT, curves, aggregate_curves(curves))
-    legend = build_learners_legend(run)
-    caption = f"Distance of parameters x from neighbours' messages m. {describe_lines(run)}"
-    limit = _mask_non_positive(bound.bound) if bound else None
-    if bound and limit:
-        drawn = downsample(limit)
-        axes.plot(drawn.x, drawn.y, color=BAD, linewidth=1.6, linestyle=(0, (5, 3)))
-        legend = (*legend, ("bound", "ε-ball bound"))
-        caption += f" {_describe_bound(bound)}"
-    set_log_axis(axes, [*curves, limit] if limit else curves)
-    set_x_axis(figure, "wallSeconds", curves)
-    return figure.to_plot("Disagreement and the ε-ball", caption, legend)
+    limit = _mask_non_positive(bound.bound) if bound else EMPTY
+    caption = "Distance of parameters x from neighbours' messages m."
+    caption += f" {_describe_bound(bound)}" if bound and limit else ""
+    return plot_learners(run, "Disagreement and the ε-ball", [DISAGREEMENT], "wallSeconds", caption, limit)
 
 
 def _describe_bound(bound: DisagreementBound) -> str:
@@ -184,8 +157,7 @@ def plot_staleness(run: Run) -> Plot | None:
         return None
     if run.algorithm == IMPALA:
         quantities.insert(1, STALENESS_MAX)
-    caption = f"{what} {describe_lines(run, STALENESS_UPDATES.path)}"
-    return plot_learners(run, title, quantities, "wallSeconds", caption)
+    return plot_learners(run, title, quantities, "wallSeconds", what)
 
 
 _STALENESS = {
@@ -251,7 +223,7 @@ def find_trainer_metrics(*runs: Run) -> dict[str, Quantity]:
 def plot_trainer_metrics(run: Run) -> Iterator[Plot | None]:
     """Yield one plot per custom trainer metric."""
     for name, what in find_trainer_metrics(run).items():
-        caption = f"Reported by the trainer's last update() before each record. {describe_lines(run, what.path)}"
+        caption = "Reported by the trainer's last update() before each record."
         yield plot_learners(run, name, [what], "globalSteps", caption)
 
 
@@ -260,8 +232,7 @@ def plot_episode_values(run: Run) -> Iterator[Plot | None]:
     success = Quantity((SUCCESS_RATE,), "share of episodes with is_success", noisy=False)
     values = [(key, Quantity((INFO, key), "mean", noisy=False)) for key in get_info_keys(run)]
     for name, what in (("Success rate", success), *values):
-        lines = describe_lines(run, what.path, noisy=False)
-        caption = f"From info at the end of each learner's latest training episodes. {lines}"
+        caption = "From info at the end of each learner's latest training episodes."
         yield plot_learners(run, name, [what], "globalSteps", caption)
 
 
@@ -288,20 +259,14 @@ def plot_topology(run: Run) -> Plot | None:
     return Plot("The ring" if kind == "Ring" else "The topology", drawing, caption, legend)
 
 
-def build_learners_legend(
-    run: Run, centre: str = "mean", reporting: Collection[int] | None = None
-) -> tuple[tuple[str, str], ...]:
-    """Return the legend entries for the lines that `draw_learner_lines` draws.
-
-    Args:
-        reporting: indices of the learners that have a line; all by default.
-    """
+def _build_legend(run: Run, centre: str, reporting: Collection[int]) -> tuple[tuple[str, str], ...]:
+    """Return the legend entries of the thick line, and of the learners with the indices `reporting`."""
     if len(run.learners) > len(SERIES):
         return (("thin", "a learner"), ("thick", centre))
     each = tuple(
         (f"series-{i}", f"{_name_rank(run, learner.rank)} {learner.rank}")
         for i, learner in enumerate(run.learners)
-        if reporting is None or i in reporting
+        if i in reporting
     )
     return (*each, ("thick", centre)) if len(each) > 1 else each
 
@@ -311,20 +276,13 @@ def _name_rank(run: Run, rank: int) -> str:
     return run.role(rank) if run.centre is not None and run.role(rank) in ("server", "actor") else "learner"
 
 
-def describe_lines(run: Run, *paths: Sequence[str], noisy: bool = True) -> str:
-    """Return the caption's explanation of the lines and the band.
-
-    Args:
-        paths: the quantities drawn; learners that recorded none of them are not counted.
-    """
-    reporting = [
-        one for one in run.learners if not paths or any(build_curve(one, "globalSteps", *path) for path in paths)
-    ]
-    count = len(reporting)
-    if count <= 1:
-        return "One learner. Smoothed if long." if noisy else "One learner."
+def _describe_lines(count: int, quantity: Quantity) -> str:
+    """Return the caption's explanation of the lines of `count` learners."""
+    if count == 1:
+        return "One learner. Smoothed if long." if quantity.noisy else "One learner."
     some = f" ({math.ceil(count / _compute_stride(count))} of them drawn)" if _compute_stride(count) > 1 else ""
-    return f"Thin: each of {count} learners{some}{', smoothed if long' if noisy else ''}; thick: mean; band: range."
+    thick = "the sum over the active learners" if quantity.adds_up else "mean; band: range"
+    return f"Thin: each of {count} learners{some}{', smoothed if long' if quantity.noisy else ''}; thick: {thick}."
 
 
 def describe_frames(*runs: Run) -> str:
@@ -364,18 +322,25 @@ def draw_aggregate_line(axes: Axes, drawn: Curve, quantity: Quantity, colour: st
     axes.plot(drawn.x, drawn.y, color=colour, linewidth=2.2, linestyle=dash, marker=_choose_marker(drawn), markersize=5)
 
 
-def combine_curves(run: Run, quantity: Quantity, x: str) -> CurveSpread | None:
-    """Return a quantity over all learners. The return is the curve of the dashboard; others keep every spike."""
-    if quantity is RETURN and (points := build_run_curve(run.learners, x)):
-        places, mean, low, high = np.array(points).T
-        return CurveSpread(places, mean, low, high, total=mean)
-    return aggregate_curves([build_curve(learner, x, *quantity.path) for learner in run.learners])
+def _draw_together(axes: Axes, run: Run, quantity: Quantity, x: str, curves: Sequence[Curve]) -> None:
+    if quantity.adds_up:
+        axes.plot((total := add_curves(curves)).x, total.y, color=INK, linewidth=2)
+        return
+    mean, low, high = build_spread(run.learners, x, *quantity.path)
+    for one in curves if quantity.noisy else ():  # a spike may lie between two points of the mean
+        nearest = np.searchsorted((mean.x[:-1] + mean.x[1:]) / 2, one.x)
+        np.fmin.at(low, nearest, one.y)
+        np.fmax.at(high, nearest, one.y)
+    axes.fill_between(mean.x, low, high, color=INK, alpha=0.12, linewidth=0)
+    draw_aggregate_line(axes, mean, quantity, INK)
 
 
-def _draw_mean_and_band(axes: Axes, quantity: Quantity, curves: Sequence[Curve], together: CurveSpread | None) -> None:
-    if together and sum(map(bool, curves)) > 1:
-        axes.fill_between(together.x, together.low, together.high, color=INK, alpha=0.12, linewidth=0)
-        draw_aggregate_line(axes, together.curve, quantity, INK)
+def set_y_axis(axes: Axes, quantity: Quantity, curves: Sequence[Curve]) -> None:
+    """Make the y axis logarithmic, or let it begin at 0, if the quantity asks for that."""
+    if quantity.log:
+        set_log_axis(axes, curves)
+    elif quantity.adds_up:
+        axes.set_ylim(bottom=0)
 
 
 def set_log_axis(axes: Axes, curves: Sequence[Curve]) -> None:
