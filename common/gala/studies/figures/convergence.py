@@ -14,7 +14,7 @@ from gala.report.render.formats import DASH, THIN, format_threshold
 from gala.report.render.section import FigureSection, Table, slugify
 from gala.report.series import build_mean_return
 from gala.studies.analysis.statistics import Estimate, estimate_proportion
-from gala.studies.figures.lines import Line, build_legend, describe_seeds_per, group_lines
+from gala.studies.figures.lines import Line, build_legend, describe_seeds_per, group_lines, list_points
 from gala.studies.figures.score_plots import get_final_score
 from gala.support.plural import format_plural
 
@@ -141,22 +141,9 @@ def _build_numbers(
     return {
         "environment": environment,
         "threshold": {"return": threshold.value, "measure": threshold.measure},
-        "lines": [
-            {
-                "label": line.label,
-                "algorithm": line.algorithm,
-                "points": [
-                    {
-                        **asdict(point),
-                        "share": point.share.value,
-                        "low": point.share.low,
-                        "high": point.share.high,
-                    }
-                    for point in points
-                ],
-            }
-            for line, points in drawn
-        ],
+        "lines": list_points(
+            drawn, lambda it: {**asdict(it), "share": it.share.value, "low": it.share.low, "high": it.share.high}
+        ),
     }
 
 

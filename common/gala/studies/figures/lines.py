@@ -7,13 +7,15 @@ simulators, does not split lines either.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Any, TypeVar
 
 from gala.report.experiment import Experiment, ReportedRun
 from gala.report.render.canvas import get_swatch_class
 from gala.support.plural import format_plural
 
+_Point = TypeVar("_Point")
 Attribute = Callable[[ReportedRun], Hashable]
 
 
@@ -85,6 +87,16 @@ def _find_splitting_factors(entries: Sequence[ReportedRun], shown: Sequence[Attr
 def build_legend(drawn: Sequence[Line]) -> tuple[tuple[str, str], ...]:
     """Return (CSS class of the swatch, label) for each line."""
     return tuple((get_swatch_class(line.index), line.label) for line in drawn)
+
+
+def list_points(
+    drawn: Sequence[tuple[Line, Sequence[_Point]]], numbers: Callable[[_Point], Mapping[str, Any]]
+) -> list[dict[str, Any]]:
+    """Return the `lines` in summary.json of a figure whose lines have points."""
+    return [
+        {"label": line.label, "algorithm": line.algorithm, "points": list(map(numbers, points))}
+        for line, points in drawn
+    ]
 
 
 def describe_seeds_per(what: str, counts: Collection[int]) -> str:

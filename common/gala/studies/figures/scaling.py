@@ -22,7 +22,7 @@ from gala.report.render.canvas import DOTTED, Canvas, get_colour, get_line_style
 from gala.report.render.formats import DASH, format_compact, format_threshold
 from gala.report.render.section import FigureSection, Table, slugify
 from gala.report.series import EMPTY, Curve, build_curve
-from gala.studies.figures.lines import Line, build_legend, describe_seeds_per, group_lines
+from gala.studies.figures.lines import Line, build_legend, describe_seeds_per, group_lines, list_points
 from gala.studies.figures.throughput import count_acting_ranks
 from gala.support.plural import format_plural
 
@@ -158,25 +158,10 @@ def _build_caption(entries: Sequence[ReportedRun], drawn: _LinePoints) -> str:
 
 
 def _build_numbers(environment: str, threshold: float, drawn: _LinePoints) -> dict[str, Any]:
-    return {
-        "environment": environment,
-        "threshold": threshold,
-        "lines": [
-            {
-                "label": line.label,
-                "algorithm": line.algorithm,
-                "points": [
-                    {
-                        "learners": point.learners,
-                        "stepsPerLearner": [steps if steps < math.inf else None for steps in point.steps],
-                        "median": point.median,
-                    }
-                    for point in points
-                ],
-            }
-            for line, points in drawn
-        ],
-    }
+    def numbers(point: _ScalingPoint) -> dict[str, Any]:
+        return {"learners": point.learners, "stepsPerLearner": point.steps, "median": point.median}
+
+    return {"environment": environment, "threshold": threshold, "lines": list_points(drawn, numbers)}
 
 
 def _build_table(drawn: _LinePoints, places: Sequence[int]) -> Table:

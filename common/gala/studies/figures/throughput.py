@@ -30,6 +30,7 @@ from gala.studies.figures.lines import (
     describe_seeds_per,
     describe_shared_machine,
     group_lines,
+    list_points,
 )
 
 WARM_UP: Final = 0.1
@@ -195,17 +196,9 @@ def _build_section(
         " ".join(filter(None, notes)),
         build_legend([line for line, _ in drawn]),
     )
-    numbers = [
-        {
-            "label": line.label,
-            "algorithm": line.algorithm,
-            "points": [
-                {"learners": point.learners, **{use.key: values for use in uses if (values := point.get_values(use))}}
-                for point in points
-            ],
-        }
-        for line, points in drawn
-    ]
+    numbers = list_points(
+        drawn, lambda it: {"learners": it.learners, **{use.key: found for use in uses if (found := it.get_values(use))}}
+    )
     name = f"{what.partition(' ')[0].lower()}-{slugify(environment)}"
     return FigureSection(name, plot, {"environment": environment, "lines": numbers}, table)
 
