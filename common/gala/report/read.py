@@ -224,20 +224,9 @@ def _require_run(directory: Path) -> None:
     if not directory.is_dir():
         what = "it is a file" if directory.exists() else "there is no such folder"
         raise UsageError(f"{directory}: not a run directory: {what}; give a folder such as runs/pong")
-    if not _is_run(directory):
-        inside = sorted(child.name for child in directory.iterdir() if _is_readable_run(child))
-        hint = f"; did you mean {', '.join(str(directory / name) for name in inside[:3])}?" if inside else ""
-        raise UsageError(f"{directory}: not a run directory: no {', '.join(RUN_FILES)} or learner-<rank>/ in it{hint}")
-
-
-def _is_readable_run(directory: Path) -> bool:
-    with contextlib.suppress(OSError):
-        return directory.is_dir() and _is_run(directory)
-    return False
-
-
-def _is_run(directory: Path) -> bool:
-    return any((directory / name).is_file() for name in RUN_FILES) or any(_iter_learner_folders(directory))
+    if not any((directory / name).is_file() for name in RUN_FILES) and not any(_iter_learner_folders(directory)):
+        lacks = f"no {', '.join(RUN_FILES)} or learner-<rank>/ in it"
+        raise UsageError(f"{directory}: not a run directory: {lacks}; give a folder such as runs/pong")
 
 
 def _iter_learner_folders(directory: Path) -> Iterator[tuple[int, Path]]:

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.usefixtures("no_figures")
 
 def test_a_directory_that_is_not_a_run_is_rejected_with_a_hint(tmp_path: Path) -> None:
     SyntheticRun(tmp_path / "runs", "pong", learners=1, seconds=20)
-    with pytest.raises(UsageError, match=r"not a run directory: no galarun.yaml.*did you mean .*runs/pong\?"):
+    with pytest.raises(UsageError, match=r"not a run directory: no galarun.yaml.*give a folder such as runs/"):
         report.write([tmp_path / "runs"], tmp_path / "report.html")
     with pytest.raises(UsageError, match="there is no such folder"):
         report.write([tmp_path / "nowhere"], tmp_path / "report.html")
@@ -36,7 +36,6 @@ def test_a_directory_that_is_not_a_run_is_rejected_with_a_hint(tmp_path: Path) -
 def test_an_unreadable_directory_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(UsageError, match=r"cannot be read: File name too long|no such folder"):
         report.write([tmp_path / ("x" * 300)], tmp_path / "report.html")
-    run = SyntheticRun(tmp_path, "pong", learners=1, seconds=20)
     (tmp_path / "locked").mkdir()
     is_file = Path.is_file
 
@@ -49,8 +48,6 @@ def test_an_unreadable_directory_is_rejected(tmp_path: Path, monkeypatch: pytest
     for check in (load_run, report.is_experiment):
         with pytest.raises(UsageError, match=r"/locked: cannot be read: Permission denied$"):
             check(tmp_path / "locked")
-    with pytest.raises(UsageError, match=rf"did you mean {run.directory}\?$"):
-        load_run(tmp_path)
 
 
 @pytest.mark.slow
