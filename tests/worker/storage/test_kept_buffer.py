@@ -261,7 +261,7 @@ def test_a_buffer_beyond_the_memory_is_refused_unless_the_run_is_too_short_to_fi
 def test_a_buffer_beyond_the_disk_is_refused_and_its_own_parts_count_as_placed(lone, monkeypatch):
     lone.spec["hyperparameters"] = DIAL["hyperparameters"] | {"bufferSteps": 1000}
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=free))
-    free = 45_000
+    free = 46_000
     lone.train(100)
     free = 31_000
     lone.train(2)

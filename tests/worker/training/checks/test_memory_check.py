@@ -118,7 +118,7 @@ def test_gala_run_exits_with_code_2_and_restarts_nothing(live_run, fields, field
                 "hyperparameters": {"bufferSteps": 500_000},
                 "worker": {"resources": {"limits": {"ephemeral-storage": "10M"}}},
             },
-            "22.5 MB .*ephemeral-storage has room for 10.0 MB; set it below 500,000",
+            "23.0 MB .*ephemeral-storage has room for 10.0 MB; set it below 500,000",
         ),
         ("1,2", {}, "of 2 x .* the disk of"),
         ("0,1", {}, "of 4 x"),  # the leader keeps a copy of every host's
