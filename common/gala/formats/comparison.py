@@ -38,18 +38,10 @@ def get_verdict(found: Mapping[str, Any]) -> str:
     return verdict if verdict in (BETTER, WORSE, UNDECIDED, BREAKS_LIMITS) and not text(found, ERROR) else INCOMPLETE
 
 
-def is_behind(found: Mapping[str, Any]) -> bool:
-    """Return whether the episodes that both have played, even if some are missing, speak against the model.
-
-    It is worse, breaks a limit more often, or has the lower mean in so few episodes that they could never show that.
-    """
-    high = number(found, "differenceHigh" if "differenceHigh" in found else "difference")
-    return text(found, "verdict") == WORSE or bool(array(found, BROKEN_LIMITS)) or (high or 0) < 0
-
-
 def passes(found: Mapping[str, Any]) -> bool:
-    """Return whether it meets `evaluation.failIfWorse`: it is complete, and the model is not behind."""
-    return get_verdict(found) in (BETTER, UNDECIDED) and not is_behind(found)
+    """Return whether it meets `evaluation.failIfWorse`. Too few episodes for an interval must not have a lower mean."""
+    high = number(found, "differenceHigh" if "differenceHigh" in found else "difference")
+    return get_verdict(found) in (BETTER, UNDECIDED) and (high or 0) >= 0
 
 
 def format_difference(found: Mapping[str, Any]) -> tuple[str, str]:

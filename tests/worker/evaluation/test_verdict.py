@@ -106,22 +106,22 @@ def test_it_seldom_errs_and_finds_a_difference(noise):
 
 
 @pytest.mark.parametrize(
-    ("own", "other", "difference", "verdict", "is_behind"),
+    ("own", "other", "difference", "verdict", "is_broken"),
     [
         ((0.9, 0.95), (0.5, 0.5), 1, "better", False),
         ((0.9, 0.984), (0.5, 0.5), 1, "breaks limits", True),
         ((0.9, 0.984), (0.5, 0.5), 0, "breaks limits", True),
         ((0.9, 0.984), (0.5, 0.5), -1, "worse", True),
         ((0.9, 0.984), (0.96, 0.5), 1, "better", False),
-        ((0.9, None), (0.5, 0.5), 1, "incomplete", True),
-        ((0.9, 0.984), (0.5, None), 1, "incomplete", True),
+        ((0.9, None), (0.5, 0.5), 1, "incomplete", False),
+        ((0.9, 0.984), (0.5, None), 1, "incomplete", False),
         ((None, None), (None, None), 1, "incomplete", False),
     ],
 )
-def test_limits_overrule_the_returns(own, other, difference, verdict, is_behind):
+def test_limits_overrule_the_returns(own, other, difference, verdict, is_broken):
     rows = measure_limits(PEAK, peaks(*own), peaks(*other))
     found = compare([difference] * 6, rows)
-    assert (found["verdict"], comparison.is_behind(found)) == (verdict, is_behind)
+    assert (found["verdict"], "brokenLimits" in found) == (verdict, is_broken)
     assert comparison.passes(found) == (verdict == "better")
     notices = list_notices({"controller": found, "limits": rows})
     assert ["peak" in each.message for each in notices[:1]] == [True] * (own != (0.9, 0.95))
@@ -141,4 +141,6 @@ def test_the_worst_value_is_the_one_nearest_to_a_bound_or_furthest_beyond():
 def test_failed_episodes_leave_it_incomplete_whatever_the_others_say():
     found = compare([4] * 10, (), "16 of the controller's episodes failed")
     assert (found["verdict"], found["difference"], comparison.passes(found)) == ("incomplete", 4, False)
+    unpaired = compare([4], measure_limits(PEAK, peaks(0.5, 0.99), peaks(0.5)), "the controller failed in the hard one")
+    assert "more often" not in comparison.describe(unpaired)
     assert judge([])["verdict"] == "incomplete"

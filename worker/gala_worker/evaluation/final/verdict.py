@@ -8,6 +8,7 @@ rejects at 2.5 %, lies between two quantiles of those means. Both ends rise with
 
 from __future__ import annotations
 
+import itertools
 import math
 import statistics
 from collections.abc import Mapping, Sequence
@@ -18,7 +19,7 @@ import numpy as np
 from gala.formats import comparison, limits
 from gala.formats.notices import Kind, Notice
 from gala.spec import Limit
-from gala.support.safe_json import mapping
+from gala.support.safe_json import count, mapping
 
 Infos = Sequence[Mapping[str, float]]
 """`Episode.info` of each episode that counts; empty for one that has crashed."""
@@ -75,24 +76,16 @@ def judge(
             found |= {"differenceLow": low, "differenceHigh": high}
             found["verdict"] = comparison.BETTER if low > 0 else comparison.WORSE if high < 0 else comparison.UNDECIDED
         found[comparison.PAIRS] = [list(pair) for pair in pairs[:MAX_LISTED_PAIRS]]
-    compared = [row for row in rows if limits.CONTROLLER in row]
-    if broken := [row["key"] for row in compared if _breaks_more_often(row[limits.MODEL], row[limits.CONTROLLER])]:
+    for row, player in itertools.product(rows, (limits.MODEL, limits.CONTROLLER)):
+        if not error and (unmeasured := count(row, player, "unmeasured")):
+            error = f"info has no finite number for {row['key']} in {unmeasured:,} of the {player}'s episodes"
+    if error or not pairs:  # the players' counts of broken limits are then of different episodes
+        reason = error or "the two have no episode in common"
+        return found | {"verdict": comparison.INCOMPLETE, comparison.ERROR: reason}
+    if broken := [row["key"] for row in rows if row[limits.MODEL]["broken"] > row[limits.CONTROLLER]["broken"]]:
         found[comparison.BROKEN_LIMITS] = broken
         found["verdict"] = comparison.WORSE if found["verdict"] == comparison.WORSE else comparison.BREAKS_LIMITS
-    for row in compared:
-        for player in (limits.MODEL, limits.CONTROLLER):
-            if unmeasured := row[player]["unmeasured"]:
-                error = (
-                    error or f"info has no finite number for {row['key']} in {unmeasured:,} of the {player}'s episodes"
-                )
-    if error or not pairs:
-        found |= {"verdict": comparison.INCOMPLETE, comparison.ERROR: error or "the two have no episode in common"}
     return found
-
-
-def _breaks_more_often(own: Mapping[str, int], other: Mapping[str, int]) -> bool:
-    """An episode that was not measured counts against the model, and does not excuse it."""
-    return own["broken"] + max(own["unmeasured"] - other["unmeasured"], 0) > other["broken"]
 
 
 def measure_limits(
