@@ -120,7 +120,7 @@ def test_the_template_control_beats_its_controller_from_a_wheel(source, programs
     assert (compared["verdict"], "better than the controller" in output) == ("better", True), output
     assert -62 < compared["meanReturn"] < -60
     assert "Against the controller" in (folder / "runs/control/report.html").read_text()
-    assert "voltage at least 0.9 and at most 1.1: model worst 0.9" in output
+    assert f"voltage at least 0.9 and at most 1.1: model worst {limit['model']['worst']:g}, broken in 0" in output
     assert [(limit[each]["broken"], limit[each]["unmeasured"]) for each in ("model", "controller")] == [(0, 0)] * 2
 
     options = "--episodes=1", "--set=spec.evaluation.kwargs.demand=0.7", "--json"
