@@ -263,7 +263,7 @@ def test_a_buffer_beyond_the_disk_is_refused_and_its_own_parts_count_as_placed(l
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=free))
     free = 46_000
     lone.train(100)
-    free = 32_000
+    free = 40_000
     lone.train(2)
     shutil.rmtree(lone.learner() / "replay")
     with pytest.raises(UsageError, match=r"bufferSteps: .* of disk for .*1,000 steps of 46 bytes.*/led has room"):
