@@ -121,7 +121,7 @@ def plot_learners(
 
 
 def build_curves(run: Run, quantity: Quantity, x: str) -> list[Curve]:
-    """Return each learner's curve. A central rank has no part in a sum, since it counts the others' steps."""
+    """Return each learner's curve. A central rank has no simulators, and so no part in a sum."""
     omitted = 0 if quantity.adds_up and run.centre is not None else None
     curves = [EMPTY if one.rank == omitted else build_curve(one, x, *quantity.path) for one in run.learners]
     return list(map(_mask_non_positive, curves)) if quantity.log else curves
