@@ -226,7 +226,7 @@ def evaluate(
     ] = False,
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON instead of a table.")] = False,
 ) -> None:
-    """Evaluate a run's policy on new episodes, and compare it with the controller."""
+    """Evaluate a run's policy, and compare it with the controller."""
     require_extra("worker" if video is None else "worker,report", f"gala evaluate{'' if video is None else ' --video'}")
     options = [f"--episodes={episodes}"] if episodes is not None else []
     options += [f"--video={video}"] if video is not None else []
