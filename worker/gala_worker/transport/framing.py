@@ -1,5 +1,7 @@
 """Protobuf encoding and decoding of gossip frames. `hub.framing` reuses the helpers for the hub's frames.
 
+A frame's dataclass has the fields of its protobuf message, under the same names. `_READERS` validates some by name.
+
 Parameter chunks are most of the traffic, and copying them takes CPU time from the learner. Their payload therefore
 bypasses protobuf: it is copied once when encoding and not at all when decoding. The bytes remain valid protobuf.
 """
@@ -7,7 +9,8 @@ bypasses protobuf: it is copied once when encoding and not at all when decoding.
 from __future__ import annotations
 
 import math
-from typing import Any, Final
+from collections.abc import Callable, Mapping
+from typing import Any, Final, TypeVar
 
 from google.protobuf.message import DecodeError
 
@@ -32,6 +35,8 @@ from gala_worker.transport.messages import (
     Welcome,
 )
 
+T = TypeVar("T")
+
 pb: Any = gossip_pb2
 """The generated module, untyped: incoming values are validated here."""
 
@@ -41,13 +46,25 @@ _PAYLOAD_TAG: Final = 0x7A
 """Chunk.payload: field 15, length-delimited."""
 MAX_DETAIL: Final = 200
 """The number of characters kept from a peer's refusal text."""
+_KINDS: Final[Mapping[type, str]] = {
+    Hello: "hello",
+    Welcome: "welcome",
+    SharedHandle: "loan",
+    Refusal: "refusal",
+    Heartbeat: "heartbeat",
+    Ack: "ack",
+    Leave: "farewell",
+}
+"""The field of `Frame` for each kind of frame but chunks."""
 
 
 def encode(frame: Frame) -> bytes:
     """Encode a frame as one `Frame` message."""
     if isinstance(frame, Chunk):
-        return _encode_chunk(frame)
-    return bytes(_to_message(frame).SerializeToString())
+        header = frame.header and list_fields(frame.header)
+        head = pb.Chunk(version=frame.number, index=frame.index, count=frame.count, header=header)
+        return join_chunk(_CHUNK_TAG, head.SerializeToString(), frame.payload)
+    return write_frame(pb.Frame, _KINDS, frame)
 
 
 def decode(data: bytes) -> Frame:
@@ -56,22 +73,22 @@ def decode(data: bytes) -> Frame:
     Raises: MessageError unless `data` is exactly one well-formed frame.
     """
     if data and data[0] == _CHUNK_TAG:
-        return _decode_chunk(memoryview(data))
-    return _from_message(parse(pb.Frame(), data))
+        encoded, payload = split_chunk(memoryview(data))
+        head = parse(pb.Chunk(), encoded)
+        header = _read_header(head.header) if head.HasField("header") else None
+        return Chunk(head.version, head.index, head.count, payload, header)
+    frame: Frame = read_frame(pb.Frame, _KINDS, data)
+    return frame
 
 
 def encode_request(request: StateRequest) -> bytes:
     """Encode a `StateRequest` message."""
-    message = pb.StateRequest(
-        run_uid=request.run_uid, rank=request.rank, schema_hash=request.schema_hash, incarnation=request.incarnation
-    )
-    return bytes(message.SerializeToString())
+    return bytes(pb.StateRequest(**list_fields(request)).SerializeToString())
 
 
 def decode_request(data: bytes) -> StateRequest:
     """Decode a `StateRequest` message. Raises: MessageError."""
-    message = parse(pb.StateRequest(), data)
-    return StateRequest(message.run_uid, message.rank, message.schema_hash, message.incarnation)
+    return read_fields(StateRequest, parse(pb.StateRequest(), data))
 
 
 def encode_state(num_bytes: int, offset: int, payload: bytes | memoryview) -> bytes:
@@ -82,7 +99,7 @@ def encode_state(num_bytes: int, offset: int, payload: bytes | memoryview) -> by
 
 def encode_state_refusal(reason: Reason) -> bytes:
     """Encode the refusal of a state request."""
-    return bytes(pb.StateChunk(refusal=refusal_to_proto(Refusal(reason, reason.text))).SerializeToString())
+    return bytes(pb.StateChunk(refusal=list_fields(Refusal(reason, reason.text))).SerializeToString())
 
 
 def decode_state(data: bytes) -> tuple[int, int, bytes] | Refusal:
@@ -92,7 +109,7 @@ def decode_state(data: bytes) -> tuple[int, int, bytes] | Refusal:
     """
     message = parse(pb.StateChunk(), data)
     if message.HasField("refusal"):
-        return refusal_from_proto(message.refusal)
+        return read_fields(Refusal, message.refusal)
     return message.num_bytes, message.offset, message.payload
 
 
@@ -108,56 +125,41 @@ def parse(message: Any, data: bytes) -> Any:
     return message
 
 
-def _encode_chunk(chunk: Chunk) -> bytes:
-    head = pb.Chunk(version=chunk.number, index=chunk.index, count=chunk.count)
-    if chunk.header is not None:
-        _fill_header(head.header, chunk.header)
-    return join_chunk(_CHUNK_TAG, head.SerializeToString(), chunk.payload)
+def write_frame(message_type: Any, kinds: Mapping[type, str], frame: Any) -> bytes:
+    """Encode a frame that is no chunk, in the field of `message_type` that `kinds` gives for its class."""
+    return bytes(message_type(**{kinds[type(frame)]: list_fields(frame)}).SerializeToString())
 
 
-def _decode_chunk(data: memoryview) -> Chunk:
-    encoded, payload = split_chunk(data)
-    head = parse(pb.Chunk(), encoded)
-    header = None
-    if head.HasField("header"):
-        header = _header_from_proto(head.header)
-    return Chunk(head.version, head.index, head.count, payload, header)
+def read_frame(message_type: Any, kinds: Mapping[type, str], data: bytes) -> Any:
+    """Invert `write_frame`. Raises: MessageError."""
+    message = parse(message_type(), data)
+    found = message.WhichOneof("kind")
+    for kind, name in kinds.items():
+        if name == found:
+            return read_fields(kind, getattr(message, name))
+    raise MessageError("frame is empty or of an unknown kind")
 
 
-def _fill_header(message: Any, header: Header) -> None:
-    message.num_bytes = header.num_bytes
-    message.round = header.round
-    message.weight = header.weight
-    message.age_seconds = header.age_seconds
-    message.progress.update(header.progress)
-    message.history.update(header.history)
-    message.retention = header.retention
-    message.delay_seconds = header.delay_seconds
-    if header.idle_seconds is not None:
-        message.idle_seconds = header.idle_seconds
+def list_fields(value: Any) -> dict[str, Any]:
+    """Return a dataclass as the arguments of its protobuf message."""
+    fields = {name: getattr(value, name) for name in value.__match_args__}
+    return fields | {name: list_fields(fields[name]) for name in ("header", "memory") if fields.get(name)}
 
 
-def _header_from_proto(message: Any) -> Header:
-    if not (math.isfinite(message.weight) and math.isfinite(message.age_seconds)):
-        raise MessageError("message weight or age is not finite")
-    if not math.isfinite(message.retention):
-        raise MessageError("message retention is not finite")
-    if not (math.isfinite(message.idle_seconds) and math.isfinite(message.delay_seconds)):
-        raise MessageError("message idle time or delay is not finite")
-    if message.round >= COUNT_LIMIT:
+def read_fields(kind: type[T], message: Any) -> T:
+    """Return the dataclass for a protobuf message. Raises: MessageError."""
+    names = kind.__match_args__  # type: ignore[attr-defined]
+    return kind(*[_READERS[name](message) if name in _READERS else getattr(message, name) for name in names])
+
+
+def _read_header(message: Any) -> Header:
+    header = read_fields(Header, message)
+    numbers = header.weight, header.age_seconds, header.retention, message.idle_seconds, header.delay_seconds
+    if not all(map(math.isfinite, numbers)):
+        raise MessageError("message weight, age, retention, idle time or delay is not finite")
+    if header.round >= COUNT_LIMIT:
         raise MessageError("message round is out of range")
-    progress, history = progress_from_proto(message.progress), progress_from_proto(message.history)
-    return Header(
-        message.num_bytes,
-        message.round,
-        message.weight,
-        message.age_seconds,
-        progress,
-        history,
-        message.retention,
-        message.idle_seconds if message.HasField("idle_seconds") else None,
-        message.delay_seconds,
-    )
+    return header
 
 
 def join_chunk(tag: int, head: bytes, payload: bytes | memoryview) -> bytes:
@@ -224,130 +226,7 @@ def _read_varint(data: memoryview, position: int) -> tuple[int, int]:
     raise MessageError("unterminated varint")
 
 
-def _to_message(frame: Frame) -> Any:
-    match frame:
-        case Hello(memory=memory):
-            return pb.Frame(
-                hello=pb.Hello(
-                    run_uid=frame.run_uid,
-                    rank=frame.rank,
-                    receiver=frame.receiver,
-                    incarnation=frame.incarnation,
-                    epoch=frame.epoch,
-                    schema_hash=frame.schema_hash,
-                    num_elements=frame.num_elements,
-                    precision=frame.precision,
-                    memory=memory
-                    and pb.SharedMemory(process=memory.process, descriptor=memory.descriptor, token=memory.token),
-                )
-            )
-        case Welcome():
-            return pb.Frame(
-                welcome=pb.Welcome(
-                    run_uid=frame.run_uid,
-                    rank=frame.rank,
-                    incarnation=frame.incarnation,
-                    epoch=frame.epoch,
-                    progress=frame.progress,
-                    accepted=frame.accepted,
-                    sees_memory=frame.sees_memory,
-                )
-            )
-        case SharedHandle():
-            handle = pb.Loan(version=frame.version, descriptor=frame.descriptor, serial=frame.serial)
-            _fill_header(handle.header, frame.header)
-            return pb.Frame(loan=handle)
-        case Refusal():
-            return pb.Frame(refusal=refusal_to_proto(frame))
-        case Heartbeat():
-            return pb.Frame(heartbeat=pb.Heartbeat(version=frame.version, progress=frame.progress))
-        case Ack():
-            return pb.Frame(ack=pb.Ack(version=frame.version, refused=int(frame.refused or 0)))
-        case Leave():
-            return pb.Frame(farewell=leave_to_proto(frame))
-        case _:
-            raise TypeError(f"not a frame: {type(frame).__name__}")
-
-
-def _from_message(message: Any) -> Frame:
-    match message.WhichOneof("kind"):
-        case "hello":
-            hello = message.hello
-            memory = hello.memory if hello.HasField("memory") else None
-            return Hello(
-                hello.run_uid,
-                hello.rank,
-                hello.receiver,
-                hello.incarnation,
-                hello.epoch,
-                hello.schema_hash,
-                hello.num_elements,
-                hello.precision,
-                memory and SharedMemory(memory.process, memory.descriptor, memory.token),
-            )
-        case "welcome":
-            welcome = message.welcome
-            return Welcome(
-                welcome.run_uid,
-                welcome.rank,
-                welcome.incarnation,
-                welcome.epoch,
-                progress_from_proto(welcome.progress),
-                welcome.accepted,
-                welcome.sees_memory,
-            )
-        case "loan":
-            handle = message.loan
-            return SharedHandle(handle.version, _header_from_proto(handle.header), handle.descriptor, handle.serial)
-        case "refusal":
-            return refusal_from_proto(message.refusal)
-        case "heartbeat":
-            return Heartbeat(message.heartbeat.version, progress_from_proto(message.heartbeat.progress))
-        case "ack":
-            refused = message.ack.refused
-            return Ack(message.ack.version, reason_from_proto(refused) if refused else None)
-        case "farewell":
-            return leave_from_proto(message.farewell)
-        case _:
-            raise MessageError("frame is empty or of an unknown kind")
-
-
-def refusal_to_proto(refusal: Refusal) -> Any:
-    """Build a protobuf `Refusal`."""
-    return pb.Refusal(reason=int(refusal.reason), detail=refusal.detail)
-
-
-def leave_to_proto(leave: Leave) -> Any:
-    """Build the protobuf form of a leave message, `Farewell`."""
-    return pb.Farewell(why=int(leave.why), progress=leave.progress)
-
-
-def refusal_from_proto(message: Any) -> Refusal:
-    """Convert a protobuf `Refusal`, truncating its text to `MAX_DETAIL`."""
-    return Refusal(reason_from_proto(message.reason), message.detail[:MAX_DETAIL])
-
-
-def leave_from_proto(message: Any) -> Leave:
-    """Convert a protobuf `Farewell` to a leave message.
-
-    Raises: MessageError.
-    """
-    try:
-        why = Leaving(message.why)
-    except ValueError:
-        why = Leaving.STOPPED  # an unknown value from a newer version still means that the peer leaves
-    return Leave(why, progress_from_proto(message.progress))
-
-
-def reason_from_proto(number: int) -> Reason:
-    """Convert a protobuf `Reason` value."""
-    try:
-        return Reason(number)
-    except ValueError:
-        return Reason.MALFORMED  # an unknown value from a newer version is still a refusal
-
-
-def progress_from_proto(entries: Any) -> Progress:
+def _read_progress(entries: Any) -> Progress:
     """Validate and convert a protobuf map of rank -> steps.
 
     Raises: MessageError if it has too many entries, or a rank or step count is out of range.
@@ -358,3 +237,19 @@ def progress_from_proto(entries: Any) -> Progress:
     if progress and (max(progress) >= MAX_LEARNERS or max(progress.values()) >= COUNT_LIMIT):
         raise MessageError("progress has a rank or step count that is out of range")
     return progress
+
+
+_READERS: Final[Mapping[str, Callable[[Any], Any]]] = {
+    "progress": lambda message: _read_progress(message.progress),
+    "history": lambda message: _read_progress(message.history),
+    "header": lambda message: _read_header(message.header),
+    "memory": lambda message: read_fields(SharedMemory, message.memory) if message.HasField("memory") else None,
+    "idle_seconds": lambda message: message.idle_seconds if message.HasField("idle_seconds") else None,
+    "reason": lambda message: Reason(message.reason),
+    "refused": lambda message: Reason(message.refused) if message.refused else None,
+    "why": lambda message: Leaving(message.why),
+    "detail": lambda message: message.detail[:MAX_DETAIL],
+    "held": lambda message: tuple(message.held),
+    "frozen": lambda message: tuple(message.frozen),
+}
+"""The fields of either protocol that are not taken as protobuf gives them."""

@@ -37,6 +37,10 @@ class Reason(enum.IntEnum):
     NOTHING_YET = 11
     RESUMING = 12
 
+    @classmethod
+    def _missing_(cls, value: object) -> Reason:
+        return cls.MALFORMED  # an unknown value from a newer version is still a refusal
+
     @property
     def text(self) -> str:
         """A description for logs and for the refused peer."""
@@ -78,6 +82,10 @@ class Leaving(enum.IntEnum):
     STOPPED = 2
     REKNIT = 3
     """The peer stays in the run, but the topology was reconfigured without this edge."""
+
+    @classmethod
+    def _missing_(cls, value: object) -> Leaving:
+        return cls.STOPPED  # an unknown value from a newer version still means that the peer leaves
 
 
 @dataclass(frozen=True, slots=True)
