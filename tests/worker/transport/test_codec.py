@@ -27,10 +27,7 @@ def chunks_of(payload: bytes, version: int = 1) -> list[Chunk]:
 def receive(reassembler: codec.Reassembler, target: bytearray, chunks: list[Chunk]) -> bool:
     complete = False
     for chunk in chunks:
-        if not reassembler.in_progress:
-            reassembler.begin(chunk)
-            reassembler.set_target(chunk.number, memoryview(target))
-        complete = reassembler.add(chunk)
+        complete = reassembler.add(chunk, lambda header: torch.from_numpy(np.asarray(target))) is not None
     return complete
 
 
@@ -89,7 +86,7 @@ def test_a_chunk_of_another_length_is_refused(index, difference):
 )
 def test_a_message_that_announces_something_else_is_refused_before_memory_is_taken(first):
     with pytest.raises(MessageError):
-        codec.Reassembler(4).begin(first)
+        codec.Reassembler(4).add(first, lambda header: pytest.fail("memory was taken"))
 
 
 @given(st.lists(st.floats(width=32), max_size=50))

@@ -14,7 +14,7 @@ from typing import Final
 
 from torch import Tensor
 
-from gala.errors import GossipError
+from gala.errors import GossipError, MessageError
 from gala_worker.gossip.mailbox import Mailbox, SenderMailbox, open_mailbox
 from gala_worker.gossip.pacing import OfferInterval
 from gala_worker.transport import codec
@@ -227,7 +227,7 @@ class Inbox:
     def begin(self) -> Tensor:
         """Return a buffer for an arriving message.
 
-        Raises: GossipError if both buffers are in use, which cannot happen if the sender waits for acknowledgements.
+        Raises: MessageError if both buffers are in use, which cannot happen if the sender waits for acknowledgements.
         """
         if self._free:
             return self._free.pop()
@@ -238,7 +238,7 @@ class Inbox:
             buffer = self._ready.buffer  # left over from an earlier stream, and the learner is mixing the other one
             self._replace(self._ready)
             return buffer
-        raise GossipError("both buffers of an edge are in use")
+        raise MessageError("both buffers of an edge are in use")
 
     def deliver(self, received: ReceivedMessage) -> None:
         """Store a complete message, replacing any unmixed one."""

@@ -87,7 +87,6 @@ class ReceiverSession(InboundSession[Frame]):
         """The local version at the last poll. The next posted message counts as having arrived then."""
         self._receive_lock = threading.Lock()
         """Serialises message handling between the transport thread and the learner's `poll_mailbox`."""
-        self._header: Header | None = None
         self._arriving: Tensor | None = None
         self._arriving_since = 0.0
         self._done = 0
@@ -180,27 +179,20 @@ class ReceiverSession(InboundSession[Frame]):
         return self._owner.make_welcome(verdict, sees_memory=found is not None)
 
     def _on_chunk(self, edge: InEdge, chunk: Chunk, now: float) -> None:
-        if not self._reassembler.in_progress:
+        def allocate(header: Header) -> Tensor:
             self._expect(chunk.number)
-            self._header = self._reassembler.begin(chunk)
-            self._check(edge, chunk.number, self._header)
-            self._arriving_since = now
+            self._check(edge, chunk.number, header)
             with self._peer_state.lock:
-                try:
-                    self._arriving = edge.inbox.begin()
-                except GossipError as error:
-                    raise MessageError(str(error)) from error
-            self._reassembler.set_target(chunk.number, codec.as_bytes(self._arriving))
-        complete = self._reassembler.add(chunk)
+                self._arriving, self._arriving_since = edge.inbox.begin(), now
+            return self._arriving
+
+        complete = self._reassembler.add(chunk, allocate)
         edge.counters.bytes += len(chunk.payload)
         self.transit.add(chunk, self._peer_state.membership.message_bytes, now)
         self._peer_state.delay.add(self.transit.seconds, now)
-        if not complete:
+        if complete is None:
             return
-        assert self._arriving is not None
-        assert self._header is not None
-        since = self._peer_state.version
-        if self._deliver(edge, chunk.number, self._header, self._arriving, now, since, shared=False):
+        if self._deliver(edge, chunk.number, *complete, now, self._peer_state.version, shared=False):
             self._arriving = None
         else:
             self._abandon()
@@ -284,6 +276,11 @@ class ReceiverSession(InboundSession[Frame]):
                 self._acknowledged = version  # only the next heartbeat repeats it on the stream
                 return
         self.link.wake()
+
+    def supersede(self) -> None:
+        """Also free a partly received message's buffer, which the newer stream may need."""
+        self._abandon()
+        super().supersede()
 
     def _abandon(self) -> None:
         if self._arriving is not None and self.edge is not None:

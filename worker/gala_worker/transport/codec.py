@@ -20,18 +20,18 @@ from gala_worker.transport.shared_memory import SegmentMapper, SharedSegment
 if sys.byteorder != "little":
     raise ImportError("GALA needs a little-endian machine: parameters are sent without byte swapping")
 
-_TYPES = {Precision.FLOAT32: torch.float32, Precision.BFLOAT16: torch.bfloat16}
+DTYPES = {Precision.FLOAT32: torch.float32, Precision.BFLOAT16: torch.bfloat16}
 
 
 def new_buffer(num_elements: int, precision: Precision, *, pinned: bool = False) -> Tensor:
     """Allocate an uninitialised vector [N] in the wire precision. `pinned` speeds up copies from a GPU."""
-    return torch.empty(num_elements, dtype=_TYPES[precision], pin_memory=pinned)
+    return torch.empty(num_elements, dtype=DTYPES[precision], pin_memory=pinned)
 
 
 def new_segment(num_elements: int, precision: Precision) -> tuple[Tensor, SharedSegment]:
     """Allocate a vector [N] in shared memory. Raises: OSError if shared memory is unavailable."""
     segment = SharedSegment(num_elements * precision.itemsize)
-    return segment.tensor(_TYPES[precision]), segment
+    return segment.tensor(DTYPES[precision]), segment
 
 
 def view_shared(mapper: SegmentMapper, handle: SharedHandle, precision: Precision) -> Tensor:
@@ -39,7 +39,7 @@ def view_shared(mapper: SegmentMapper, handle: SharedHandle, precision: Precisio
 
     Raises: GossipError if it cannot be mapped.
     """
-    return mapper.view(handle.descriptor, handle.serial, handle.header.num_bytes, _TYPES[precision])
+    return mapper.view(handle.descriptor, handle.serial, handle.header.num_bytes, DTYPES[precision])
 
 
 def as_bytes(buffer: Tensor) -> memoryview:
@@ -90,7 +90,7 @@ class Reassembler(Generic[H]):
         """Accept only messages of exactly `num_bytes` whose number is greater than `after`."""
         self._num_bytes = num_bytes
         self._count = num_chunks(num_bytes)
-        self._target: memoryview | None = None
+        self._arriving: tuple[H, Tensor] | None = None
         self._next = 0
         self.number = after
         """The number of the current or most recent message."""
@@ -98,15 +98,9 @@ class Reassembler(Generic[H]):
     @property
     def in_progress(self) -> bool:
         """Whether a message is partly received."""
-        return self._target is not None
+        return self._arriving is not None
 
-    def begin(self, chunk: BaseChunk[H]) -> H:
-        """Validate a message's first chunk before a buffer is allocated, and return its header.
-
-        Call `set_target` and `add` next. Raises: MessageError.
-        """
-        if self._target is not None:
-            raise MessageError(f"message {chunk.number} starts before message {self.number} is complete")
+    def _check_first(self, chunk: BaseChunk[H]) -> H:
         if chunk.index != 0 or chunk.header is None:
             raise MessageError(f"message {chunk.number} starts with chunk {chunk.index}; expected chunk 0 and a header")
         if chunk.header.num_bytes != self._num_bytes or chunk.count != self._count:
@@ -118,32 +112,31 @@ class Reassembler(Generic[H]):
 
     def skip(self, number: int, num_bytes: int) -> None:
         """Record a message that arrived through shared memory. Raises: MessageError for a wrong order or size."""
-        if self._target is not None or number <= self.number:
+        if self.in_progress or number <= self.number:
             raise MessageError(f"message {number} is out of order: it follows or interrupts message {self.number}")
         if num_bytes != self._num_bytes:
             raise MessageError(f"message has {num_bytes} bytes; expected {self._num_bytes}")
         self.number = number
 
-    def set_target(self, number: int, target: memoryview) -> None:
-        """Set the destination buffer for the message that `begin` validated."""
-        self.number, self._target, self._next = number, target, 0
+    def add(self, chunk: BaseChunk[H], allocate: Callable[[H], Tensor]) -> tuple[H, Tensor] | None:
+        """Store a chunk. Return the header and the buffer if it completes the message.
 
-    def add(self, chunk: BaseChunk[H]) -> bool:
-        """Store a chunk. Return True if it completes the message.
-
-        Raises: MessageError.
+        `allocate` gives the buffer, and is called only for a valid first chunk. Raises: MessageError.
         """
-        target, start = self._target, self._next * CHUNK_BYTES
-        if target is None or chunk.number != self.number or chunk.index != self._next or chunk.count != self._count:
+        if self._arriving is None:
+            header = self._check_first(chunk)
+            self._arriving, self.number, self._next = (header, allocate(header)), chunk.number, 0
+        if chunk.number != self.number or chunk.index != self._next or chunk.count != self._count:
             raise MessageError(f"chunk {chunk.index} of message {chunk.number} is out of order")
         if chunk.index and chunk.header is not None:
             raise MessageError("message has a second header")
+        start = self._next * CHUNK_BYTES
         end = min(start + CHUNK_BYTES, self._num_bytes)
         if len(chunk.payload) != end - start:
             raise MessageError(f"chunk has {len(chunk.payload)} bytes; expected {end - start}")
-        target[start:end] = chunk.payload
+        as_bytes(self._arriving[1])[start:end] = chunk.payload
         self._next += 1
-        if self._next == self._count:
-            self._target = None
-            return True
-        return False
+        if self._next < self._count:
+            return None
+        complete, self._arriving = self._arriving, None
+        return complete

@@ -86,7 +86,6 @@ class InboundSession(ABC, Generic[F]):
 
     def supersede(self) -> None:
         """Abort this stream because the peer has opened a newer one."""
-        self._abandon()
         self.finished = True
         self.link.abort()
 
@@ -136,10 +135,6 @@ class InboundSession(ABC, Generic[F]):
 
     @abstractmethod
     def _next_frame(self, now: float) -> F | None: ...
-
-    @abstractmethod
-    def _abandon(self) -> None:
-        """Discard a partly received message."""
 
 
 class RemoteRank:

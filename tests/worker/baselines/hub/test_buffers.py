@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
+import numpy as np
+import pytest
 import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
+from gala_worker.baselines.hub.buffers import BufferPool
 from gala_worker.baselines.hub.client_registry import ActorRecord
-from gala_worker.baselines.hub.contributions import BufferPool, Contribution, ContributionQueue
+from gala_worker.baselines.hub.contributions import Contribution, ContributionQueue
 from gala_worker.baselines.hub.messages import (
     MAX_UNPROCESSED,
 )
-from gala_worker.baselines.hub.parameters import Publisher
+from gala_worker.transport.codec import as_bytes
 
 # ------------------------------------------------------------------ queue order
 
 
 def contribution(rank: int, serial: int, at: float, incarnation: int = 1) -> Contribution:
-    return Contribution(rank, incarnation, serial, 0, 1, memoryview(b""), at, lambda buffer: None, bytearray(1))
+    return Contribution(rank, incarnation, serial, 0, 1, memoryview(b""), at)
 
 
 @given(st.lists(st.integers(1, 4), max_size=60), st.randoms(use_true_random=False))
@@ -26,7 +29,7 @@ def test_turns_are_fair_and_an_actor_s_own_order_is_kept(arrivals, rng):
     for at, rank in enumerate(arrivals):
         if len(queue.held(rank, 1)) < MAX_UNPROCESSED:
             serials[rank] += 1
-            assert queue.put(contribution(rank, serials[rank], at)) is None
+            queue.put(contribution(rank, serials[rank], at))
         if rng.random() < 0.4 and len(queue):
             taken.append(queue.take())
     while len(queue):
@@ -49,12 +52,11 @@ def test_between_two_turns_of_an_actor_every_other_that_waits_has_one():
 
 
 def test_contributions_of_dead_processes_are_evicted():
-    queue, displaced = ContributionQueue(), []
+    queue = ContributionQueue()
     for incarnation in range(1, 6):
         for serial in (1, 2):
-            displaced.append(queue.put(contribution(1, serial, incarnation + serial / 10, incarnation)))
+            queue.put(contribution(1, serial, incarnation + serial / 10, incarnation))
     assert len(queue) == MAX_UNPROCESSED
-    assert [one.incarnation for one in displaced if one] == [1, 1, 2, 2, 3, 3, 4, 4]
     assert queue.held(1, 5) == (1, 2)
     assert queue.held(1, 4) == ()
 
@@ -69,27 +71,23 @@ def test_a_newer_incarnation_is_remembered_only_until_the_timeout():
 # ------------------------------------------------------------------ buffers
 
 
-def test_a_released_contribution_s_memory_is_used_again_once():
-    pool = BufferPool(10)
-    pool.keep = 1
-    first = pool.acquire()
-    used = Contribution(1, 1, 1, 0, 1, memoryview(first), 0.0, pool.give_back, first)
-    used.release()
-    used.release()
-    assert pool.acquire() is first
-    assert pool.acquire() is not first
-
-
-def test_snapshots_are_allocated_only_for_lagging_streams():
-    publisher = Publisher(lambda: torch.empty(4))
-    slow = None
-    for version in range(100):
-        snapshot = publisher.begin()
-        snapshot.version = version
-        publisher.publish(snapshot)
-        if version == 3:
-            slow = publisher.hold(publisher.newest)
-    assert slow is not None
-    assert (publisher.allocated, publisher.newest.version, slow.version) == (3, 99, 3)
-    publisher.release(slow)
-    assert publisher.begin() is slow
+@pytest.mark.parametrize(
+    "view",
+    [
+        lambda buffer: buffer.view(torch.float32)[1:],
+        lambda buffer: as_bytes(buffer)[4:],
+        lambda buffer: np.frombuffer(as_bytes(buffer)[4:], np.float32).reshape(1, -1),
+        lambda buffer: torch.frombuffer(as_bytes(buffer), dtype=torch.float32)[1:],
+    ],
+)
+def test_a_buffer_is_used_again_once_and_only_after_its_last_view_is_dropped(view):
+    pool = BufferPool(12)
+    first = pool.take()
+    address, held = first.data_ptr(), view(first)
+    del first
+    second = pool.take()
+    assert second.data_ptr() != address
+    del held
+    third = pool.take()
+    assert third.data_ptr() == address
+    assert pool.take().data_ptr() not in (address, second.data_ptr())

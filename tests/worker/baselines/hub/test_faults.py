@@ -329,7 +329,7 @@ def test_a_hung_hub_times_out_and_is_dialled_again(hub_group):
         hanging.stop(0)
         release.set()
         made.hub(version=4)
-        assert client.latest(PATIENCE_SECONDS).version == 4
+        assert client.latest(PATIENCE_SECONDS).header.version == 4
     assert edges(client, "out")[0].replaced == 1
 
 

@@ -7,6 +7,7 @@ import random
 from functools import partial
 
 import pytest
+import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -90,13 +91,9 @@ def whole(size: int, serial: int = 1) -> list[HubChunk]:
 
 def reassemble(chunks: list[HubChunk], size: int) -> bytes:
     reassembler = Reassembler[HubHeader](size)
-    target = bytearray(size)
     for chunk in chunks:
-        if not reassembler.in_progress:
-            reassembler.begin(chunk)
-            reassembler.set_target(chunk.number, memoryview(target))
-        if reassembler.add(chunk):
-            return bytes(target)
+        if complete := reassembler.add(chunk, lambda header: torch.empty(size, dtype=torch.uint8)):
+            return complete[1].numpy().tobytes()
     raise AssertionError("not complete")
 
 

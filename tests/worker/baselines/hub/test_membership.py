@@ -25,7 +25,7 @@ def test_the_final_parameters_reach_all_actors_before_the_hub_closes(hub_group):
     made.publish(server, 9, finished=True)
     server.close()
     for client in clients:
-        assert client.latest().version == 9
+        assert client.latest().header.version == 9
         assert client.finished
         assert client.progress() == {1: 90}
 
@@ -40,7 +40,7 @@ def test_the_closing_hub_waits_for_a_disconnected_actor(hub_group):
     closing = threading.Thread(target=server.close)
     closing.start()
     again = made.actor(1, incarnation=51)
-    assert again.latest(PATIENCE_SECONDS).finished
+    assert again.latest(PATIENCE_SECONDS).header.finished
     closing.join()
 
 
@@ -59,7 +59,7 @@ def test_a_restarted_hub_is_adopted_at_a_lower_version_and_old_contributions_are
     assert made.push(client, 3, version=100)  # dropped, because it was made for the previous hub process
     assert edges(client, "out")[0].replaced == 3
     second = client.latest(PATIENCE_SECONDS)
-    assert (second.version, second.server_incarnation != first.server_incarnation) == (60, True)
+    assert (second.header.version, second.server_incarnation != first.server_incarnation) == (60, True)
     assert client.progress() == {1: 600}
     assert made.push(client, 4, version=60)
     assert take(back).steps == 4
@@ -208,7 +208,7 @@ def test_actors_follow_a_hub_that_has_moved(hub_group, free_port):
     client.set_plan(made.plan)
     eventually(lambda: moved.stats().in_peers == (1,))
     eventually(lambda: server.stats().in_peers == ())
-    assert client.latest(PATIENCE_SECONDS).version in (1, 5)
+    assert client.latest(PATIENCE_SECONDS).header.version in (1, 5)
 
 
 def test_a_hub_port_in_use_is_a_clear_error(hub_group, loop_thread):

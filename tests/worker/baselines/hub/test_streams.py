@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from unittest.mock import Mock
 
+import numpy as np
 import pytest
 import torch
 
@@ -25,7 +26,6 @@ def test_contributions_arrive_complete_in_order_and_with_their_metadata(hub_grou
         contribution = take(server)
         assert bytes(contribution.payload) == made.payload(number)
         assert (contribution.rank, contribution.steps, contribution.version) == (1, number, number + 40)
-        contribution.release()
     assert server.take(0.0) is None
 
 
@@ -36,7 +36,7 @@ def test_pieces_of_a_payload_are_joined_and_another_length_is_a_mistake(hub_grou
         [b"a" * 8, bytearray(b"b" * 8), memoryview(b"c" * 8)], version=1, steps=1, timeout=PATIENCE_SECONDS
     )
     assert bytes(take(server).payload) == b"a" * 8 + b"b" * 8 + b"c" * 8
-    with pytest.raises(ValueError, match="23 bytes, not 24"):
+    with pytest.raises(ValueError, match="wrong shape"):
         client.push([b"a" * 23], version=1, steps=1, timeout=PATIENCE_SECONDS)
 
 
@@ -90,7 +90,6 @@ def test_a_slow_actor_is_neither_starved_by_a_fast_one_nor_waited_for(hub_group)
             for _ in range(10):
                 contribution = take(server)
                 assert contribution.rank == 1
-                contribution.release()
             assert made.push(slow, late)
             eventually(lambda late=late: [edge.messages for edge in edges(server, "in") if edge.peer == 2] == [late])
             assert take(server).rank == 2  # immediately, even if the fast actor has contributions queued
@@ -110,18 +109,18 @@ def test_the_first_parameters_come_unasked_with_version_and_progress(hub_group, 
     assert parameters is not None
     assert parameters.vector.dtype == getattr(torch, precision)
     assert torch.equal(parameters.vector.float(), torch.full((made.num_elements,), 7.0))
-    assert (parameters.version, parameters.progress, parameters.finished) == (7, {1: 70}, False)
+    assert (parameters.header.version, parameters.header.progress, parameters.header.finished) == (7, {1: 70}, False)
 
 
 def test_the_latest_parameters_win_and_each_is_taken_once(hub_group):
     made = hub_group()
     server, client = made.hub(), made.actor(1)
-    assert client.latest(PATIENCE_SECONDS).version == 1
+    assert client.latest(PATIENCE_SECONDS).header.version == 1
     for version in range(2, 50):
         made.publish(server, version)
     client.request()
     eventually(lambda: edges(client, "in")[0].messages == 2)
-    assert client.latest().version == 49
+    assert client.latest().header.version == 49
     assert client.latest() is None
     eventually(lambda: edges(server, "out")[0].messages == 2)  # counted when the session asks for its next frame
 
@@ -137,7 +136,7 @@ def test_an_actor_that_asks_for_nothing_gets_nothing_but_the_end(hub_group):
     eventually(lambda: edges(server, "out")[0].messages == 1)  # counted when the session asks for its next frame
     made.publish(server, 10, finished=True)
     eventually(lambda: client.finished)
-    assert client.latest().version == 10
+    assert client.latest().header.version == 10
 
 
 def test_an_actor_receives_progress_without_requesting_parameters(hub_group):
@@ -167,18 +166,18 @@ def test_a_waiting_actor_receives_the_next_published_parameters(hub_group):
     assert client.latest(0.05) is None
     eventually(lambda: client.connected)
     threading.Timer(0.05, made.publish, (server, 3)).start()
-    assert client.latest(PATIENCE_SECONDS).version == 3
+    assert client.latest(PATIENCE_SECONDS).header.version == 3
 
 
 def test_parameters_travel_when_they_are_published_and_not_with_the_next_heartbeat(hub_group, monkeypatch):
     monkeypatch.setattr(settings, "MAX_HEARTBEAT_SECONDS", 10 * PATIENCE_SECONDS)
     made = hub_group(peerTimeoutSeconds=20 * PATIENCE_SECONDS)
     server, client = made.hub(), made.actor(1)
-    assert client.latest(PATIENCE_SECONDS).version == 1
+    assert client.latest(PATIENCE_SECONDS).header.version == 1
     client.request()
     eventually(lambda: server._registry.actors[1].session.wants_parameters)
     made.publish(server, 2)
-    assert client.latest(PATIENCE_SECONDS).version == 2
+    assert client.latest(PATIENCE_SECONDS).header.version == 2
 
 
 def test_only_the_final_parameters_wake_sessions_without_a_request(hub_group, monkeypatch):
@@ -212,8 +211,10 @@ def test_memory_for_parameters_is_bounded_however_often_they_are_published(hub_g
     made = hub_group(learners=3)
     server = made.hub()
     clients = [made.actor(1), made.actor(2)]
+    sent, received = set(), [set(), set()]
     for version in range(2, 200):
         made.publish(server, version)
-        clients[version % 2].latest()
-    assert server._registry.publisher.allocated <= len(clients) + 2
-    assert all(len(client._connection._free_buffers) <= 2 for client in clients)
+        sent.add(np.asarray(server._registry.newest.payload).ctypes.data)
+        received[version % 2].add(clients[version % 2].latest(PATIENCE_SECONDS).vector.data_ptr())
+    assert len(sent) <= len(clients) + 2
+    assert all(len(addresses) <= 2 for addresses in received)

@@ -73,7 +73,7 @@ class A3CRank(Rank):
 
         def come() -> bool:
             hub.request()
-            return hub._connection.ready is not None and hub._connection.ready.version == version
+            return hub._connection.ready is not None and hub._connection.ready.header.version == version
 
         eventually(come)
 

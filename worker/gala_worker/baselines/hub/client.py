@@ -6,7 +6,7 @@ while training:
     parameters = client.latest()            # None: nothing new
     ...act with the newest parameters...
     client.request()                        # optional, some time before the next `latest`
-    client.push([payload], version=parameters.version, steps=160, timeout=1.0, give_up=stopping)
+    client.push([payload], version=parameters.header.version, steps=160, timeout=1.0, give_up=stopping)
 client.close()
 """
 
@@ -16,15 +16,15 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from torch import Tensor
+import numpy as np
 
 from gala.plan import RunPlan
-from gala_worker.baselines.hub.client_connection import ClientConnection
+from gala_worker.baselines.hub.buffers import BufferPool
+from gala_worker.baselines.hub.client_connection import ClientConnection, Parameters
 from gala_worker.baselines.hub.framing import WIRE
-from gala_worker.baselines.hub.parameters import Parameters
+from gala_worker.baselines.hub.messages import HubHeader
 from gala_worker.baselines.hub.settings import HUB_RANK, HubSettings
 from gala_worker.system.network.loop_thread import LoopThread
-from gala_worker.transport.codec import new_buffer
 from gala_worker.transport.grpc.tls import MutualTls
 from gala_worker.transport.grpc.transport import GrpcTransport
 from gala_worker.transport.membership import Identity
@@ -65,12 +65,8 @@ class HubClient:
         """
         self._transport = transport or GrpcTransport(loop, wire=WIRE, tls=tls)
         settings = HubSettings(plan, identity, contribution_bytes)
-
-        def make_buffer() -> Tensor:
-            return new_buffer(identity.num_elements, settings.precision, pinned=pinned)
-
-        self._connection = ClientConnection(settings, transport=self._transport, make_buffer=make_buffer)
-        self._taken: Parameters | None = None
+        self._connection = ClientConnection(settings, transport=self._transport, pinned=pinned)
+        self._buffers = BufferPool(contribution_bytes)
         self._server_incarnation: int | None = None
         """The hub incarnation that published the parameters taken last."""
         self._seconds = self._waited_seconds = 0.0
@@ -130,31 +126,19 @@ class HubClient:
         """
         began = time.perf_counter()
         connection = self._connection
-        pieces = [memoryview(piece).cast("B") for piece in payload]
-        if sum(map(len, pieces)) != connection.settings.contribution_bytes:
-            expected = connection.settings.contribution_bytes
-            raise ValueError(f"the contribution has {sum(map(len, pieces))} bytes, not {expected}")
         try:
             with connection.lock:
-                if connection.ready is None and connection.session is not None:
-                    connection.session.request_parameters()
+                if connection.ready is None:
+                    self.request()
                 if not self._wait(lambda: connection.has_credit or self._is_outdated, timeout, give_up):
                     return False
+            copy = self._buffers.take().numpy()
+            np.concatenate([np.frombuffer(piece, np.uint8) for piece in payload], out=copy)
+            with connection.lock:
                 if self._is_outdated:
                     connection.lost += 1
-                    return True
-                upload = connection.acquire_upload()
-            offset = 0
-            for piece in pieces:
-                upload.buffer[offset : offset + len(piece)] = piece
-                offset += len(piece)
-            upload.version, upload.steps = version, steps
-            with connection.lock:
-                if self._is_outdated:  # the hub restarted during the copy
-                    connection.lost += 1
-                    connection.discard(upload)
                 else:
-                    connection.enqueue(upload)
+                    connection.enqueue(HubHeader(len(copy), version, steps), copy.data)
             return True
         finally:
             self._seconds += time.perf_counter() - began
@@ -179,15 +163,11 @@ class HubClient:
         connection = self._connection
         with connection.lock:
             if connection.ready is None:
-                if connection.session is not None:
-                    connection.session.request_parameters()
+                self.request()
                 if timeout > 0:
                     self._wait(lambda: connection.ready is not None or connection.finished, timeout, give_up)
             parameters, connection.ready = connection.ready, None
         if parameters is not None:
-            if self._taken is not None:
-                connection.release_buffer(self._taken.vector)
-            self._taken = parameters
             self._server_incarnation = parameters.server_incarnation
         self._seconds += time.perf_counter() - began
         return parameters

@@ -9,14 +9,14 @@ from __future__ import annotations
 import logging
 import random
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
-from functools import partial
 
 from torch import Tensor
 
 from gala.errors import MessageError
 from gala.plan import RunPlan
+from gala_worker.baselines.hub.buffers import BufferPool
 from gala_worker.baselines.hub.messages import (
     MAX_UNPROCESSED,
     ChunkKind,
@@ -25,14 +25,14 @@ from gala_worker.baselines.hub.messages import (
     HubHeader,
     HubHeartbeat,
     HubHello,
+    HubMessage,
     HubWelcome,
     Taken,
     Want,
 )
-from gala_worker.baselines.hub.parameters import Parameters
 from gala_worker.baselines.hub.settings import HUB_RANK, HubSettings
 from gala_worker.transport.base import Link, Transport
-from gala_worker.transport.codec import Reassembler, as_bytes, is_finite, split
+from gala_worker.transport.codec import DTYPES, Reassembler, is_finite
 from gala_worker.transport.event_log import EventLog
 from gala_worker.transport.messages import Leave, Leaving, Progress, Reason, Refusal
 from gala_worker.transport.ring import Backoff
@@ -41,6 +41,17 @@ from gala_worker.transport.stats import EdgeCounters
 from gala_worker.transport.timeouts import StallDetector
 
 log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class Parameters:
+    """The parameters that an actor receives from the hub."""
+
+    vector: Tensor
+    """[N] on the CPU, in the wire precision."""
+    header: HubHeader
+    server_incarnation: int
+    """That of the hub process that published them. The version can decrease when it changes."""
 
 
 class ClientSession(OutboundSession):
@@ -54,17 +65,14 @@ class ClientSession(OutboundSession):
         self._hello = hello
         self._heartbeat = owner.settings.heartbeat
         # Contributions, to the hub.
-        self._chunks: Iterator[HubChunk] | None = None
-        self._sending = 0
-        """The serial of the contribution in `_chunks`."""
-        self._last_sent = 0
+        self._chunks: Iterator[HubChunk] = iter(())
+        self._last_serial = 0
+        """That of the contribution in `_chunks`, or of the last that the hub had at its welcome."""
         # Parameters, from the hub.
         self.outstanding = True
         """Whether parameters are expected. The hub sends the first ones without a request."""
         self._request_due = False
         self._reassembler = Reassembler[HubHeader](owner.settings.parameters_bytes)
-        self._header: HubHeader | None = None
-        self._arriving: Tensor | None = None
 
     def request_parameters(self) -> None:
         """Request parameters unless a request is outstanding. Call on either thread, under the owner's lock."""
@@ -96,27 +104,12 @@ class ClientSession(OutboundSession):
         return frame
 
     def _next_chunk(self) -> HubChunk | None:
-        if self._chunks is not None:
-            chunk = next(self._chunks, None)
-            if chunk is not None:
-                self._owner.contributions.bytes += len(chunk.payload)
-                return chunk
-            self._chunks = None
-            self._last_sent = self._sending
-            self._owner.contributions.messages += 1
-        if self._leaving is not None:
-            return None
-        upload = self._owner.next_upload(self._last_sent)
-        if upload is None:
-            return None
-        self._sending = upload.serial
-        header = HubHeader(len(upload.buffer), upload.version, upload.steps)
-        self._chunks = split(
-            memoryview(upload.buffer), header, partial(HubChunk, upload.serial, kind=ChunkKind.CONTRIBUTION)
-        )
-        chunk = next(self._chunks)
-        self._owner.contributions.bytes += len(chunk.payload)
-        return chunk
+        if (chunk := next(self._chunks, None)) is not None or self._leaving is not None:
+            return chunk
+        if (upload := self._owner.next_upload(self._last_serial)) is not None:
+            self._last_serial = upload.serial
+            self._chunks = upload.send(ChunkKind.CONTRIBUTION, self._owner.contributions)
+        return next(self._chunks, None)
 
     # ---------------------------------------------------------------- receiving
 
@@ -130,14 +123,14 @@ class ClientSession(OutboundSession):
                 self.state = SessionState.OPEN
                 self.server_incarnation = frame.incarnation
                 self._last_sent_at = now
-                self._last_sent = self._owner.on_welcome(self, frame)
+                self._last_serial = self._owner.on_welcome(self, frame)
             case Refusal():
                 self.state = SessionState.CLOSED
                 self._owner.on_refusal(frame)
             case HubChunk(kind=ChunkKind.PARAMETERS) if self.state is SessionState.OPEN:
                 self._on_chunk(frame)
             case Taken() if self.state is SessionState.OPEN:
-                if frame.serial > max(self._last_sent, self._sending):
+                if frame.serial > self._last_serial:
                     raise MessageError(f"the hub reports contribution {frame.serial} as taken, but it was not sent")
                 self._owner.on_taken(frame.serial, frame.refused)
             case HubHeartbeat() if self.state is SessionState.OPEN:
@@ -152,29 +145,17 @@ class ClientSession(OutboundSession):
         self.link.wake()
 
     def _on_chunk(self, chunk: HubChunk) -> None:
-        if not self._reassembler.in_progress:
-            self._header = self._reassembler.begin(chunk)
-            self._arriving = self._owner.acquire_buffer()
-            self._reassembler.set_target(chunk.number, as_bytes(self._arriving))
-        complete = self._reassembler.add(chunk)
-        self._owner.parameters.bytes += len(chunk.payload)
-        if not complete:
+        owner = self._owner
+        complete = self._reassembler.add(chunk, lambda header: owner.buffers.take())
+        owner.parameters.bytes += len(chunk.payload)
+        if complete is None:
             return
-        buffer, header = self._arriving, self._header
-        assert buffer is not None
-        assert header is not None
-        if not is_finite(buffer):
-            self._abandon()
-            self._owner.on_not_finite(header.version)
+        header, vector = complete[0], complete[1].view(DTYPES[owner.settings.precision])
+        if is_finite(vector):
+            owner.on_parameters(self, vector, header)
+        else:
+            owner.on_not_finite(header.version)
             self.outstanding = False  # allow the next request to try again
-            return
-        self._arriving = None
-        self._owner.on_parameters(self, buffer, header)
-
-    def _abandon(self) -> None:
-        if self._arriving is not None:
-            self._owner.release_buffer(self._arriving)
-            self._arriving = None
 
     def reject(self, problem: str) -> None:
         """Abort the stream after an invalid reply. The owner reconnects later."""
@@ -183,27 +164,15 @@ class ClientSession(OutboundSession):
         self.link.abort()
 
     def ended(self, now: float, why: str) -> None:
-        """Release any partly received parameters and notify the owner."""
+        """Notify the owner."""
         self.state = SessionState.CLOSED
-        self._chunks = None
-        self._abandon()
         self._owner.on_session_ended(self, now, why)
-
-
-@dataclass(slots=True, eq=False)
-class PendingUpload:
-    """An outgoing contribution, kept until the hub's learner has taken it."""
-
-    buffer: bytearray
-    serial: int = 0
-    version: int = 0
-    steps: int = 0
 
 
 class ClientConnection:
     """An actor's connection to the hub, with the state that survives a broken stream."""
 
-    def __init__(self, settings: HubSettings, *, transport: Transport, make_buffer: Callable[[], Tensor]) -> None:
+    def __init__(self, settings: HubSettings, *, transport: Transport, pinned: bool) -> None:
         self.settings = settings
         self.lock = threading.Condition()
         self.session: ClientSession | None = None
@@ -218,11 +187,10 @@ class ClientConnection:
         self.lost = 0
         """The number of contributions dropped because the hub restarted."""
         self.event_log = EventLog(log)
+        self.buffers = BufferPool(settings.parameters_bytes, pinned=pinned)
         self._transport = transport
-        self._make_buffer = make_buffer
-        self._free_buffers: list[Tensor] = []
-        self._uploads: list[PendingUpload] = []
-        self._free_uploads = [PendingUpload(bytearray(0)) for _ in range(MAX_UNPROCESSED)]
+        self._uploads: list[HubMessage] = []
+        """The contributions that the hub's learner has not taken yet."""
         self._serial = 0
         random_source = random.Random(
             f"{settings.plan.run_uid}/{settings.identity.rank}/{settings.identity.incarnation}"
@@ -293,23 +261,12 @@ class ClientConnection:
         self._backoff.reset()
         with self.lock:
             if self.server_incarnation not in (None, welcome.incarnation):
-                self._discard_all()
+                self.lost += len(self._uploads)  # the new hub process's state is authoritative
+                self._uploads, self.ready = [], None
             self.server_incarnation = welcome.incarnation
-            held = set(welcome.held)
-            for upload in list(self._uploads):
-                if upload.serial <= welcome.received and upload.serial not in held:
-                    self._recycle(upload)
+            self._uploads = [it for it in self._uploads if it.serial > welcome.received or it.serial in welcome.held]
             self.lock.notify_all()
         return welcome.received
-
-    def _discard_all(self) -> None:
-        """Drop the uploads and parameters of the previous hub process; the new one's state is authoritative."""
-        self.lost += len(self._uploads)
-        for upload in list(self._uploads):
-            self._recycle(upload)
-        if self.ready is not None:
-            self._free_buffers.append(self.ready.vector)
-            self.ready = None
 
     def on_refusal(self, refusal: Refusal) -> None:
         """Record a refusal by the hub, or an invalid reply from it."""
@@ -319,40 +276,22 @@ class ClientConnection:
     def on_taken(self, serial: int, refused: Reason | None) -> None:
         """Free the credit of a contribution that the hub has taken or refused."""
         with self.lock:
-            for upload in list(self._uploads):
-                if upload.serial == serial:
-                    self._recycle(upload)
+            self._uploads = [upload for upload in self._uploads if upload.serial != serial]
             self.lock.notify_all()
         if refused is not None:
             self.contributions.refused += 1
             self.on_refusal(Refusal(refused, f"contribution {serial}"))
 
-    def next_upload(self, after: int) -> PendingUpload | None:
+    def next_upload(self, after: int) -> HubMessage | None:
         """Return the first pending upload with a serial greater than `after`."""
         with self.lock:
             return next((upload for upload in self._uploads if upload.serial > after), None)
 
-    def acquire_buffer(self) -> Tensor:
-        """Return a buffer for arriving parameters."""
-        with self.lock:
-            if self._free_buffers:
-                return self._free_buffers.pop()
-        return self._make_buffer()
-
-    def release_buffer(self, buffer: Tensor) -> None:
-        """Recycle a parameter buffer. Thread-safe."""
-        with self.lock:
-            self._free_buffers.append(buffer)
-
     def on_parameters(self, session: ClientSession, buffer: Tensor, header: HubHeader) -> None:
         """Store a complete parameters message, replacing any untaken one."""
         with self.lock:
-            if self.ready is not None:
-                self._free_buffers.append(self.ready.vector)
-                self.replaced += 1
-            self.ready = Parameters(
-                buffer, header.version, header.progress, header.finished, session.server_incarnation, header.frozen
-            )
+            self.replaced += self.ready is not None
+            self.ready = Parameters(buffer, header, session.server_incarnation)
             self.progress = dict(header.progress)
             self.parameters.messages += 1
             session.outstanding = False
@@ -399,27 +338,11 @@ class ClientConnection:
     @property
     def has_credit(self) -> bool:
         """Whether another contribution can be queued."""
-        return bool(self._free_uploads)
+        return len(self._uploads) < MAX_UNPROCESSED
 
-    def acquire_upload(self) -> PendingUpload:
-        """Return an upload for the caller to fill without holding the lock."""
-        upload = self._free_uploads.pop()
-        if not upload.buffer:
-            upload.buffer = bytearray(self.settings.contribution_bytes)
-        return upload
-
-    def enqueue(self, upload: PendingUpload) -> None:
-        """Queue a filled upload for sending."""
+    def enqueue(self, header: HubHeader, payload: memoryview) -> None:
+        """Queue a contribution for sending."""
         self._serial += 1
-        upload.serial = self._serial
-        self._uploads.append(upload)
+        self._uploads.append(HubMessage(self._serial, header, payload))
         if self.session is not None:
             self.session.link.wake()
-
-    def discard(self, upload: PendingUpload) -> None:
-        """Return an acquired upload without sending it."""
-        self._free_uploads.append(upload)
-
-    def _recycle(self, upload: PendingUpload) -> None:
-        self._uploads.remove(upload)
-        self._free_uploads.append(upload)

@@ -13,11 +13,10 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from torch import Tensor
-
 from gala.errors import MessageError
 from gala.plan import RunPlan
-from gala_worker.baselines.hub.contributions import BufferPool, Contribution, ContributionQueue
+from gala_worker.baselines.hub.buffers import BufferPool
+from gala_worker.baselines.hub.contributions import Contribution, ContributionQueue
 from gala_worker.baselines.hub.messages import (
     MAX_UNPROCESSED,
     ChunkKind,
@@ -26,14 +25,14 @@ from gala_worker.baselines.hub.messages import (
     HubHeader,
     HubHeartbeat,
     HubHello,
+    HubMessage,
     HubWelcome,
     Taken,
     Want,
 )
-from gala_worker.baselines.hub.parameters import PublishedSnapshot, Publisher
 from gala_worker.baselines.hub.settings import HubSettings
 from gala_worker.transport.base import Link, Transport
-from gala_worker.transport.codec import Reassembler, as_bytes, split
+from gala_worker.transport.codec import Reassembler, as_bytes
 from gala_worker.transport.event_log import EventLog
 from gala_worker.transport.messages import Leave, Leaving, Progress, Reason, Refusal, StateRequest
 from gala_worker.transport.sessions import Acceptor, InboundSession, RemoteRank
@@ -76,13 +75,10 @@ class ServerSession(InboundSession[HubFrame]):
         self._owner = owner
         # Contributions, from the actor.
         self._reassembler = Reassembler[HubHeader](owner.settings.contribution_bytes)
-        self._header: HubHeader | None = None
-        self._arriving: bytearray | None = None
         self._taken: deque[Taken] = deque()
         # Parameters, to the actor.
         self.wants_parameters = True
-        self._snapshot: PublishedSnapshot | None = None
-        self._chunks: Iterator[HubChunk] | None = None
+        self._chunks: Iterator[HubChunk] = iter(())
         self._last_serial = 0
 
     def return_credit(self, serial: int, refused: Reason | None = None) -> None:
@@ -110,32 +106,14 @@ class ServerSession(InboundSession[HubFrame]):
         return None
 
     def _next_chunk(self, actor: ActorRecord) -> HubChunk | None:
-        if self._chunks is not None:
-            chunk = next(self._chunks, None)
-            if chunk is not None:
-                actor.parameters.bytes += len(chunk.payload)
-                return chunk
-            actor.parameters.messages += 1
-            self._release_snapshot()
-        snapshot = self._owner.acquire_snapshot(self._last_serial, asked=self.wants_parameters)
-        if snapshot is None:
-            return None
-        self.wants_parameters = False
-        self._snapshot, self._last_serial = snapshot, snapshot.serial
-        payload = as_bytes(snapshot.buffer)
-        header = HubHeader(
-            len(payload), snapshot.version, 0, dict(snapshot.progress), snapshot.finished, snapshot.frozen
-        )
-        self._chunks = split(payload, header, partial(HubChunk, snapshot.serial, kind=ChunkKind.PARAMETERS))
-        chunk = next(self._chunks)
-        actor.parameters.bytes += len(chunk.payload)
-        return chunk
-
-    def _release_snapshot(self) -> None:
-        self._chunks = None
-        if self._snapshot is not None:
-            self._owner.release_snapshot(self._snapshot)
-            self._snapshot = None
+        """Continue the present parameters, or else begin newer ones if they are requested or final."""
+        if (chunk := next(self._chunks, None)) is not None:
+            return chunk
+        newest = self._owner.newest
+        if newest and newest.serial > self._last_serial and (self.wants_parameters or newest.header.finished):
+            self.wants_parameters, self._last_serial = False, newest.serial
+            self._chunks = newest.send(ChunkKind.PARAMETERS, actor.parameters)
+        return next(self._chunks, None)
 
     # ---------------------------------------------------------------- receiving
 
@@ -172,29 +150,21 @@ class ServerSession(InboundSession[HubFrame]):
         return verdict
 
     def _on_chunk(self, actor: ActorRecord, chunk: HubChunk) -> None:
-        if not self._reassembler.in_progress:
-            self._header = self._reassembler.begin(chunk)
-            if self._owner.num_held(actor) >= MAX_UNPROCESSED:
-                raise MessageError(f"contribution {chunk.number} was sent without credit")
-            self._arriving = self._owner.acquire_buffer()
-            self._reassembler.set_target(chunk.number, memoryview(self._arriving))
-        complete = self._reassembler.add(chunk)
+        if not self._reassembler.in_progress and self._owner.num_held(actor) >= MAX_UNPROCESSED:
+            raise MessageError(f"contribution {chunk.number} was sent without credit")
+        complete = self._reassembler.add(chunk, lambda header: self._owner.buffers.take())
         actor.contributions.bytes += len(chunk.payload)
-        if not complete:
+        if complete is None:
             return
-        buffer, header = self._arriving, self._header
-        assert buffer is not None
-        assert header is not None
-        refusal = self._owner.inspect(memoryview(buffer))
+        header, payload = complete[0], as_bytes(complete[1])
+        refusal = self._owner.inspect(payload)
         if refusal is not None:
-            self._abandon()
             actor.contributions.refused += 1
             actor.received = chunk.number
             why = f": {refusal.detail}" if refusal.detail else ""
             self._owner.record_refusal(refusal.reason, actor.rank, f"contribution {chunk.number}{why}")
             self.return_credit(chunk.number, refusal.reason)
             return
-        self._arriving = None
         self._owner.on_contribution(
             actor,
             Contribution(
@@ -203,29 +173,20 @@ class ServerSession(InboundSession[HubFrame]):
                 serial=chunk.number,
                 version=header.version,
                 steps=header.steps,
-                payload=memoryview(buffer),
+                payload=payload,
                 received_at=time.monotonic(),
-                give_back=self._owner.release_buffer,
-                buffer=buffer,
             ),
         )
-
-    def _abandon(self) -> None:
-        if self._arriving is not None:
-            self._owner.release_buffer(self._arriving)
-            self._arriving = None
 
     def _on_malformed(self, problem: str) -> None:
         if self.actor is not None:
             self.actor.contributions.refused += 1
-        self._release_snapshot()
+        self._chunks = iter(())
         self._owner.record_refusal(Reason.MALFORMED, None if self.actor is None else self.actor.rank, problem)
 
     def ended(self, now: float, why: str) -> None:
-        """Release the session's buffers and notify the owner."""
+        """Notify the owner."""
         self.finished = True
-        self._abandon()
-        self._release_snapshot()
         self._owner.on_session_ended(self, now, why)
 
 
@@ -233,22 +194,17 @@ class ClientRegistry(Acceptor[ServerSession]):
     """All actors and sessions of the hub; the `Endpoint` of its transport."""
 
     def __init__(
-        self,
-        settings: HubSettings,
-        *,
-        transport: Transport,
-        make_buffer: Callable[[], Tensor],
-        inspect: Callable[[memoryview], Refusal | None],
+        self, settings: HubSettings, *, transport: Transport, inspect: Callable[[memoryview], Refusal | None]
     ) -> None:
         super().__init__(partial(ServerSession, self), self.record_refusal, EventLog(log))
         self.settings = settings
         self.lock = threading.Condition()
         self.queue = ContributionQueue()
-        self.publisher = Publisher(make_buffer)
+        self.newest: HubMessage | None = None
+        """The parameters that were published last. Replaced atomically."""
         self.inspect = inspect
         self.actors: dict[int, ActorRecord] = {}
-        self._buffers = BufferPool(settings.contribution_bytes)
-        self._buffers.keep = MAX_UNPROCESSED * len(settings.actors)
+        self.buffers = BufferPool(settings.contribution_bytes)
         self._transport = transport
         self._departed: set[int] = set()
         self._stall_detector = StallDetector()
@@ -260,7 +216,6 @@ class ClientRegistry(Acceptor[ServerSession]):
         if plan.epoch <= self.settings.plan.epoch or plan.run_uid != self.settings.plan.run_uid:
             return
         self.settings = HubSettings(plan, self.settings.identity, self.settings.contribution_bytes)
-        self._buffers.keep = MAX_UNPROCESSED * len(self.settings.actors)
         # Keep their records, so that an actor that is added again continues without sending anything twice.
         for rank, actor in self.actors.items():
             if rank not in self.settings.actors and actor.session is not None:
@@ -308,43 +263,17 @@ class ClientRegistry(Acceptor[ServerSession]):
         with self.lock:
             return len(self.queue.held(actor.rank, actor.incarnation))
 
-    def acquire_buffer(self) -> bytearray:
-        """Return a buffer for an arriving contribution."""
-        with self.lock:
-            return self._buffers.acquire()
-
-    def release_buffer(self, buffer: bytearray) -> None:
-        """Recycle a contribution buffer. Thread-safe."""
-        with self.lock:
-            self._buffers.give_back(buffer)
-
     def on_contribution(self, actor: ActorRecord, contribution: Contribution) -> None:
         """Queue a complete contribution and wake the learner."""
         with self.lock:
             actor.received = contribution.serial
             actor.contributions.messages += 1
-            displaced = self.queue.put(contribution)
+            self.queue.put(contribution)
             self.lock.notify_all()
-        if displaced is not None:
-            displaced.release()
-
-    def acquire_snapshot(self, serial: int, *, asked: bool) -> PublishedSnapshot | None:
-        """Return the newest snapshot if it is after `serial` and requested or final. The caller must release it."""
-        with self.lock:
-            newest = self.publisher.newest
-            if newest is None or newest.serial <= serial or not (asked or newest.finished):
-                return None
-            return self.publisher.hold(newest)
-
-    def release_snapshot(self, snapshot: PublishedSnapshot) -> None:
-        """Release a snapshot that has been sent or abandoned."""
-        with self.lock:
-            self.publisher.release(snapshot)
 
     def progress(self) -> Progress:
-        """Return the step counts of the newest snapshot."""
-        with self.lock:
-            return {} if self.publisher.newest is None else dict(self.publisher.newest.progress)
+        """Return the step counts of the newest parameters."""
+        return {} if self.newest is None else self.newest.header.progress
 
     def on_actor_left(self, actor: ActorRecord, why: Leaving) -> None:
         """Handle an actor's leave message."""

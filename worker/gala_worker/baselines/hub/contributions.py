@@ -1,13 +1,8 @@
-"""The hub's bounded, fair queue of contributions, and their buffer pool.
-
-Nothing here locks; the owner holds its lock around every call. Memory is limited to `MAX_UNPROCESSED` buffers per
-actor, plus those that the learner has taken and not yet released.
-"""
+"""The hub's bounded, fair queue of contributions. Nothing here locks; the owner holds its lock around every call."""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from dataclasses import dataclass
 
 from gala_worker.baselines.hub.messages import MAX_UNPROCESSED
@@ -15,7 +10,7 @@ from gala_worker.baselines.hub.messages import MAX_UNPROCESSED
 
 @dataclass(slots=True, eq=False)
 class Contribution:
-    """One complete gradient or rollout from an actor. Call `release` to recycle its memory."""
+    """One complete gradient or rollout from an actor."""
 
     rank: int
     incarnation: int
@@ -26,37 +21,9 @@ class Contribution:
     steps: int
     """The number of steps in it."""
     payload: memoryview
-    """Exactly `contribution_bytes`, writable. Invalid after `release`."""
+    """Exactly `contribution_bytes`, writable."""
     received_at: float
     """`time.monotonic()` when it was complete."""
-    give_back: Callable[[bytearray], None]
-    buffer: bytearray | None
-
-    def release(self) -> None:
-        """Recycle the payload's buffer. Optional, thread-safe and idempotent."""
-        buffer, self.buffer = self.buffer, None
-        if buffer is not None:
-            self.payload = memoryview(b"")
-            self.give_back(buffer)
-
-
-class BufferPool:
-    """A pool of equally sized byte buffers."""
-
-    def __init__(self, num_bytes: int) -> None:
-        self._num_bytes = num_bytes
-        self._free: list[bytearray] = []
-        self.keep = 0
-        """The maximum number of free buffers to retain."""
-
-    def acquire(self) -> bytearray:
-        """Return a buffer with arbitrary contents."""
-        return self._free.pop() if self._free else bytearray(self._num_bytes)
-
-    def give_back(self, buffer: bytearray) -> None:
-        """Return a buffer to the pool, or drop it if the pool is full."""
-        if len(self._free) < self.keep:
-            self._free.append(buffer)
 
 
 class ContributionQueue:
@@ -74,12 +41,9 @@ class ContributionQueue:
         """Return the serials of the queued contributions from one actor process."""
         return tuple(c.serial for c in self._waiting.get(rank, ()) if c.incarnation == incarnation)
 
-    def put(self, contribution: Contribution) -> Contribution | None:
-        """Add a contribution. If the rank's queue is full, evict and return its oldest, left by an earlier process."""
-        queue = self._waiting.setdefault(contribution.rank, deque())
-        displaced = queue.popleft() if len(queue) >= MAX_UNPROCESSED else None
-        queue.append(contribution)
-        return displaced
+    def put(self, contribution: Contribution) -> None:
+        """Add a contribution. If the rank's queue is full, evict its oldest, left by an earlier process."""
+        self._waiting.setdefault(contribution.rank, deque(maxlen=MAX_UNPROCESSED)).append(contribution)
 
     def take(self) -> Contribution | None:
         """Remove and return a contribution of the least recently served actor. Ties go to the earliest arrival."""

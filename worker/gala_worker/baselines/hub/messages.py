@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Final
+from functools import partial
+from typing import Final, NamedTuple
 
+from gala_worker.transport.codec import split
 from gala_worker.transport.messages import BaseChunk, Leave, Progress, Reason, Refusal
+from gala_worker.transport.stats import EdgeCounters
 
 MAX_UNPROCESSED: Final = 2
 """An actor's credit: the limit on its contributions that are in transit or queued at the hub."""
@@ -69,6 +73,21 @@ class HubChunk(BaseChunk[HubHeader]):
     """A chunk in either direction. `number` is the message's serial among the messages of its kind."""
 
     kind: ChunkKind = field(kw_only=True)
+
+
+class HubMessage(NamedTuple):
+    """A whole contribution or set of parameters, before it is sent."""
+
+    serial: int
+    header: HubHeader
+    payload: memoryview
+
+    def send(self, kind: ChunkKind, counters: EdgeCounters) -> Iterator[HubChunk]:
+        """Yield its chunks, and count them."""
+        for chunk in split(self.payload, self.header, partial(HubChunk, self.serial, kind=kind)):
+            counters.bytes += len(chunk.payload)
+            yield chunk
+        counters.messages += 1
 
 
 @dataclass(frozen=True, slots=True)

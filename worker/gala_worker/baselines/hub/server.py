@@ -6,7 +6,6 @@ server.publish(vector, version=updates, progress=progress)
 while training:
     contribution = server.take(1.0)              # None: nothing came within a second
     ...one update...
-    contribution.release()
     server.publish(vector, version=updates, progress=progress)
 server.publish(vector, version=updates, progress=progress, finished=True)
 server.close()
@@ -20,12 +19,14 @@ from typing import Any, Final
 from torch import Tensor
 
 from gala.plan import RunPlan
+from gala_worker.baselines.hub.buffers import BufferPool
 from gala_worker.baselines.hub.client_registry import ClientRegistry
 from gala_worker.baselines.hub.contributions import Contribution
 from gala_worker.baselines.hub.framing import WIRE
+from gala_worker.baselines.hub.messages import HubHeader, HubMessage
 from gala_worker.baselines.hub.settings import HubSettings
 from gala_worker.system.network.loop_thread import LoopThread
-from gala_worker.transport.codec import new_buffer
+from gala_worker.transport.codec import DTYPES, as_bytes
 from gala_worker.transport.grpc.tls import MutualTls
 from gala_worker.transport.grpc.transport import GrpcTransport
 from gala_worker.transport.membership import Identity
@@ -66,11 +67,8 @@ class HubServer:
         """
         self._transport = transport or GrpcTransport(loop, wire=WIRE, tls=tls)
         settings = HubSettings(plan, identity, contribution_bytes)
-
-        def make_buffer() -> Tensor:
-            return new_buffer(identity.num_elements, settings.precision, pinned=pinned)
-
-        self._registry = ClientRegistry(settings, transport=self._transport, make_buffer=make_buffer, inspect=inspect)
+        self._buffers = BufferPool(settings.parameters_bytes, pinned=pinned)
+        self._registry = ClientRegistry(settings, transport=self._transport, inspect=inspect)
         self._finished = False
         self._started = False
 
@@ -111,8 +109,7 @@ class HubServer:
         """
         registry = self._registry
         with registry.lock:
-            if not len(registry.queue):
-                registry.lock.wait_for(lambda: len(registry.queue), timeout)
+            registry.lock.wait_for(lambda: len(registry.queue), timeout)
             return registry.take()
 
     def publish(
@@ -134,13 +131,9 @@ class HubServer:
             frozen: see `HubHeader`.
         """
         registry = self._registry
-        with registry.lock:
-            snapshot = registry.publisher.begin()
-        snapshot.buffer.copy_(vector)
-        snapshot.version, snapshot.progress, snapshot.finished = version, dict(progress), finished
-        snapshot.frozen = frozen
-        with registry.lock:
-            registry.publisher.publish(snapshot)
+        payload = as_bytes(self._buffers.take().view(DTYPES[registry.settings.precision]).copy_(vector.detach()))
+        header = HubHeader(len(payload), version, 0, dict(progress), finished, frozen)
+        registry.newest = HubMessage(1 + (registry.newest.serial if registry.newest else 0), header, payload)
         self._finished = finished
         registry.wake_sessions(everybody=finished)
 

@@ -52,7 +52,6 @@ class A3CServer(ParameterServer):
             return None
         time_shares.switch(time_shares.LEARNING)
         update = self._apply(contribution, counters, measure=measure)
-        contribution.release()
         time_shares.switch(time_shares.OTHER)
         if update is not None:
             self.publish(counters)

@@ -235,11 +235,11 @@ class ParameterServerWorker(Algorithm):
         if parameters is None:
             return False
         if self._version is None:
-            self._check_frozen(parameters.frozen)
-            counters.adopt_steps(parameters.progress.get(self.setup.me.rank, 0))
+            self._check_frozen(parameters.header.frozen)
+            counters.adopt_steps(parameters.header.progress.get(self.setup.me.rank, 0))
         self.setup.flat.vector.copy_(parameters.vector)
-        self._version = parameters.version
-        counters.progress = dict(parameters.progress)
+        self._version = parameters.header.version
+        counters.progress = dict(parameters.header.progress)
         return True
 
     def _check_frozen(self, theirs: tuple[float, ...]) -> None:

@@ -64,8 +64,6 @@ class ImpalaLearner(ParameterServer):
         self._gathered = []
         update = self._learner.update(batch, self.fraction_done(counters), measure_update=measure)
         time_shares.switch(time_shares.OTHER)
-        for contribution in contributions:
-            contribution.release()
         if update.is_skipped:
             counters.updates += 1
             for contribution in contributions:
@@ -94,7 +92,6 @@ class ImpalaLearner(ParameterServer):
             arrays = self._layout.decode(contribution.payload, num_steps=contribution.steps)
         except MessageError as error:
             self.reject(contribution, str(error))
-            contribution.release()
             return
         self._gathered.append((contribution, arrays))
 
