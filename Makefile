@@ -125,7 +125,7 @@ format: $(VENV)/installed-dev ## rewrite the code in the project's format
 proto: | $(BIN)/python ## generate the modules in common/gala/wire from its .proto files
 	$(BIN)/python -m venv $(VENV)/protoc
 	$(VENV)/protoc/bin/python -m pip install --quiet "$(PROTOC)"
-	$(VENV)/protoc/bin/python -m grpc_tools.protoc -I common --python_out=common --pyi_out=common --grpc_python_out=common common/gala/wire/*.proto
+	$(VENV)/protoc/bin/python -m grpc_tools.protoc -I common --python_out=common --pyi_out=common common/gala/wire/*.proto
 
 lock: | $(BIN)/python ## write the images' lock files in locks/; LOCK_OPTIONS=--upgrade takes the newest versions
 	$(BIN)/python -m venv $(VENV)/uv
