@@ -1,8 +1,8 @@
 """The work queue: it de-duplicates keys, and hands each to one worker task at a time.
 
 A key that is added while it is being processed is processed again afterwards. Urgent keys (a lost pod) come before
-watch events, and routine keys (polls, resyncs) come last, so that a busy operator still replaces a pod at once. During
-a burst of urgent keys all other work waits for the `Debouncer`, including `DeferredWork`.
+watch events, and routine keys (polls, resyncs) come last, so that a busy operator still replaces a pod at once.
+`DeferredWork` waits for urgent keys too.
 
 A failed key is retried with exponential back-off; `add_after` is for deadlines. The queue belongs to one event loop.
 """
@@ -18,7 +18,6 @@ from collections.abc import Awaitable, Callable, Hashable
 from typing import Final, Generic, TypeVar
 
 from gala.errors import GalaError
-from gala_operator.debounce import Debouncer
 
 log = logging.getLogger(__name__)
 
@@ -73,7 +72,6 @@ class WorkQueue(Generic[K]):
         self._logged: dict[K, str] = {}
         """The last expected error of each failing key; it is logged once, however often it repeats."""
         self._wakeups: deque[asyncio.Future[None]] = deque()
-        self._debouncer = Debouncer(self._wake_all)
 
     def __len__(self) -> int:
         """Return the number of keys waiting for a worker, not counting delayed ones."""
@@ -84,7 +82,7 @@ class WorkQueue(Generic[K]):
         self._add(key, _Urgency.EVENT)
 
     def add_urgent(self, key: K) -> None:
-        """Add a key ahead of all others, which are held back until the burst of urgent keys is over."""
+        """Add a key ahead of all others."""
         self._add(key, _Urgency.URGENT)
 
     def add_routine(self, key: K) -> None:
@@ -144,7 +142,7 @@ class WorkQueue(Generic[K]):
         """Return the next key; the caller must call `done`. Its pending delay is dropped, as the handler sets a new
         one.
         """
-        while not self._has_ready():
+        while not any(self._ready.values()):
             wakeup: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._wakeups.append(wakeup)
             try:
@@ -205,7 +203,7 @@ class WorkQueue(Generic[K]):
         if key in self._deferred:
             return await self._deferred.pop(key)[1]()
         outcome = await handle(key)
-        return await outcome() if callable(outcome) and self._is_quiet() else outcome
+        return await outcome() if callable(outcome) and not self._ready[_Urgency.URGENT] else outcome
 
     def _defer(self, key: K, deferred: DeferredWork) -> None:
         self._deferred[key] = asyncio.get_running_loop().time(), deferred
@@ -219,24 +217,11 @@ class WorkQueue(Generic[K]):
         heads = [(urgency, next(iter(keys))) for urgency, keys in self._ready.items() if keys]
         urgency, key = min(heads, key=self._since) if self._turns % FAIR_TURN == 0 else heads[0]
         del self._ready[urgency][key]
-        if urgency is _Urgency.URGENT:
-            self._debouncer.trigger()
         return key
 
     def _since(self, candidate: tuple[_Urgency, K]) -> float:
         key = candidate[1]
         return (self._deferred.get(key) or self._added[key])[0]
-
-    def _has_ready(self) -> bool:
-        """Return whether a key may be taken now. Keys that are not urgent wait for the debouncer."""
-        return bool(self._ready[_Urgency.URGENT]) or (self._debouncer.is_quiet and any(self._ready.values()))
-
-    def _is_quiet(self) -> bool:
-        return self._debouncer.is_quiet and not self._ready[_Urgency.URGENT]
-
-    def _wake_all(self) -> None:
-        for _ in range(len(self._wakeups)):
-            self._wake()
 
     def _wake(self) -> None:
         while self._wakeups:
