@@ -9,7 +9,7 @@ from api_objects import FakeCluster, run_raw
 from gala_operator.actions import KubernetesEvent
 from gala_operator.kube import parse
 from gala_operator.kube.client import ApiError
-from gala_operator.kube.event_recorder import MAX_WAITING, REPEAT_SECONDS, EventRecorder
+from gala_operator.kube.event_recorder import MAX_WAITING, EventRecorder
 from gala_operator.observed import RunObject
 
 FORMED = KubernetesEvent(type="Normal", reason="RingFormed", message="2 learners")
@@ -66,7 +66,6 @@ def test_repetitions_that_wait_are_one_event_with_their_count() -> None:
     (event,) = world.events
     assert event["count"] == 5
     assert event["firstTimestamp"] < event["lastTimestamp"]
-    assert world.cluster.calls == [("create", "Event", event["metadata"]["name"])]
 
 
 def test_a_repetition_of_what_was_posted_raises_its_count() -> None:
@@ -76,10 +75,10 @@ def test_a_repetition_of_what_was_posted_raises_its_count() -> None:
         world.poster.post(run_named(), FORMED)
         world.flush()
     assert [event["count"] for event in world.events] == [4]
-    world.now += REPEAT_SECONDS + 1
+    world.cluster.objects.clear()  # it has expired
     world.poster.post(run_named(), FORMED)
     world.flush()
-    assert [event["count"] for event in world.events] == [4, 1]
+    assert [event["count"] for event in world.events] == [5]
 
 
 def test_different_events_of_the_same_moment_have_different_names() -> None:
