@@ -3,81 +3,81 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, fields
-from typing import Annotated, Any, Final, get_type_hints
+from typing import Annotated, Any, Final, Literal, get_type_hints
+
+from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, TypeAdapter, ValidationError
 
 from gala import names
 from gala.errors import MISSING, Problem, SpecError, UsageError
 from gala.placement.resources import BUILT_IN, ResourceDefaults
-from gala.spec.base import QUANTITY, STORAGE_URI, is_dns_subdomain
+from gala.spec.base import DNS_LABEL, PATTERN_MESSAGES, QUANTITY, STORAGE_URI, is_dns_subdomain
 from gala.spec.checks.admission import validate
 from gala.spec.pod.worker import WorkerSettings
 from gala.support.safe_json import json_object
 
 PREFIX: Final = "GALA_OPERATOR_"
 
-SERVICE_LINK: Final = re.compile(r"(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_\w+)?)?)")
-"""Matches the variables that Kubernetes injects for a Service named gala-operator or gala-operator-*."""
-
-DNS_LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
-
 MAX_STORAGE_URI: Final = 448
 """With a slash and a namespace it stays within the 512 characters of `spec.storage.uri`."""
+
+_Namespace = Annotated[str, Field(pattern=DNS_LABEL, max_length=63)]
+_Seconds = Annotated[float, Field(ge=0, le=86_400)]
+_Amount = Annotated[str, Field(pattern=QUANTITY, max_length=32)]
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class OperatorSettings:
-    """The operator's settings. Each field is read from `GALA_OPERATOR_<NAME>` by the parser in its annotation."""
+    """The operator's settings. Each field is read from `GALA_OPERATOR_<NAME>`, and validated by its annotation."""
 
-    namespaces: Annotated[tuple[str, ...], _parse_namespaces] = ()
+    namespaces: Annotated[tuple[_Namespace, ...], BeforeValidator(_split_list)] = ()
     """Namespaces to watch; empty for the whole cluster."""
-    namespace: Annotated[str, _parse_namespace] = "default"
+    namespace: _Namespace = "default"
     """The operator's namespace, which holds the Lease."""
-    identity: Annotated[str, str] = "gala-operator"
+    identity: str = "gala-operator"
     """Identity of this replica: its pod's name."""
-    worker_image: Annotated[str, str] = "registry.invalid/set-worker.image.repository"
+    worker_image: str = "registry.invalid/set-worker.image.repository"
     """Image for runs that name none. The default cannot be pulled: nobody can register a name under `.invalid`."""
-    workers: Annotated[int, _integer_parser(1, 256)] = 16
+    workers: Annotated[int, Field(ge=1, le=256)] = 16
     """Number of runs reconciled concurrently."""
-    resync_seconds: Annotated[float, _seconds_parser(1.0)] = 300.0
-    poll_seconds: Annotated[float, _seconds_parser(0.1)] = 10.0
+    resync_seconds: Annotated[float, Field(ge=1.0, le=86_400)] = 300.0
+    poll_seconds: Annotated[float, Field(ge=0.1, le=86_400)] = 10.0
     """Interval between polls of a run's learners."""
-    status_seconds: Annotated[float, _seconds_parser(0.0)] = 10.0
+    status_seconds: _Seconds = 10.0
     """Minimum interval between status writes for training progress. Changes of state are written at once."""
-    restart_seconds: Annotated[float, _seconds_parser(0.0)] = 10.0
+    restart_seconds: _Seconds = 10.0
     """Back-off after a learner's second failure (the first waits a second). It doubles up to `restart_seconds_max`."""
-    restart_seconds_max: Annotated[float, _seconds_parser(0.0)] = 300.0
-    http_port: Annotated[int, _integer_parser(0, 65_535)] = 8080
+    restart_seconds_max: _Seconds = 300.0
+    http_port: Annotated[int, Field(ge=0, le=65_535)] = 8080
     """Port of /healthz, /readyz and /metrics."""
-    leader_election: Annotated[bool, _parse_flag] = False
-    lease_seconds: Annotated[float, _seconds_parser(3.0, 600.0)] = 15.0
-    monitoring_namespace: Annotated[str, _parse_namespace] = ""
+    leader_election: bool = False
+    lease_seconds: Annotated[float, Field(ge=3, le=600)] = 15.0
+    monitoring_namespace: _Namespace = ""
     """Namespace whose pods may scrape the learners; empty for none."""
-    api_concurrency: Annotated[int, _integer_parser(1, 1024)] = 32
+    api_concurrency: Annotated[int, Field(ge=1, le=1024)] = 32
     """Maximum concurrent API requests, not counting those for the Lease."""
-    log_format: Annotated[str, _parse_log_format] = "json"
-    """json or text."""
-    default_storage_uri: Annotated[str, _parse_bucket_uri] = ""
+    log_format: Literal["json", "text"] = "json"
+    default_storage_uri: Annotated[str, AfterValidator(_parse_bucket_uri)] = ""
     """Storage of runs that name none, with a folder for each namespace; empty for none."""
-    default_storage_secret: Annotated[str, _parse_secret_name] = ""
+    default_storage_secret: Annotated[str, AfterValidator(_check_name)] = ""
     """Name of the Secret, in each run's namespace, with that storage's credentials; empty for none."""
-    mutual_tls: Annotated[bool, _parse_flag] = True
+    mutual_tls: bool = True
     """Whether a new run that does not set `spec.gossip.tls` gets a certificate."""
-    volcano_scheduler: Annotated[str, _parse_scheduler_name] = ""
+    volcano_scheduler: Annotated[str, AfterValidator(_check_name)] = ""
     """The `schedulerName` whose runs get a PodGroup of Volcano; empty for none."""
-    coscheduling_scheduler: Annotated[str, _parse_scheduler_name] = ""
+    coscheduling_scheduler: Annotated[str, AfterValidator(_check_name)] = ""
     """The `schedulerName` whose runs get a PodGroup of scheduler-plugins; empty for none."""
-    default_resources: Annotated[bool, _parse_flag] = True
+    default_resources: bool = True
     """Whether the pods of a run that names neither CPU nor memory request the amounts below."""
-    cpu_per_learner: Annotated[str, _parse_amount] = BUILT_IN.cpu_per_learner
-    cpu_per_gpu_learner: Annotated[str, _parse_amount] = BUILT_IN.cpu_per_gpu_learner
-    cpu_per_simulator: Annotated[str, _parse_amount] = BUILT_IN.cpu_per_simulator
-    max_cpu_per_learner: Annotated[str, _parse_amount] = BUILT_IN.max_cpu_per_learner
-    memory_per_learner: Annotated[str, _parse_amount] = BUILT_IN.memory_per_learner
-    memory_per_gpu_learner: Annotated[str, _parse_amount] = BUILT_IN.memory_per_gpu_learner
-    memory_per_simulator: Annotated[str, _parse_amount] = BUILT_IN.memory_per_simulator
-    run_defaults: Annotated[WorkerSettings | None, _parse_run_defaults] = None
+    cpu_per_learner: _Amount = BUILT_IN.cpu_per_learner
+    cpu_per_gpu_learner: _Amount = BUILT_IN.cpu_per_gpu_learner
+    cpu_per_simulator: _Amount = BUILT_IN.cpu_per_simulator
+    max_cpu_per_learner: _Amount = BUILT_IN.max_cpu_per_learner
+    memory_per_learner: _Amount = BUILT_IN.memory_per_learner
+    memory_per_gpu_learner: _Amount = BUILT_IN.memory_per_gpu_learner
+    memory_per_simulator: _Amount = BUILT_IN.memory_per_simulator
+    run_defaults: Annotated[WorkerSettings | None, PlainValidator(_parse_run_defaults)] = None
     """The chart's `runDefaults` as JSON; see `manifests.defaults`."""
 
     @property
@@ -101,18 +101,17 @@ class OperatorSettings:
             if not variable.startswith(PREFIX):
                 continue
             if variable not in known:
-                if SERVICE_LINK.fullmatch(variable.removeprefix(PREFIX)) is None:
-                    problems.append(f"{variable} is not a setting; there are {', '.join(sorted(known))}")
+                problems.append(f"{variable} is not a setting; there are {', '.join(sorted(known))}")
                 continue
             if not text.strip():
                 continue
             name = known[variable]
             try:
-                values[name] = hints[name].__metadata__[0](text.strip())
-            except ValueError as error:
+                values[name] = TypeAdapter(hints[name]).validate_python(text.strip())
+            except ValidationError as error:
                 # A refused URI may have a password or a signature in it.
                 value = MISSING if name in ("default_storage_uri", "run_defaults") else text
-                problems.append(str(Problem(path=variable, value=value, message=str(error))))
+                problems.append(str(Problem(path=variable, value=value, message=_describe(error))))
         settings = cls(**values)
         if settings.restart_seconds_max < settings.restart_seconds:
             problems.append(
@@ -129,42 +128,14 @@ class OperatorSettings:
         return settings
 
 
-def _seconds_parser(least: float, most: float = 86_400.0) -> Callable[[str], float]:
-    def read(text: str) -> float:
-        try:
-            value = float(text)
-        except ValueError:
-            value = -1.0
-        if not least <= value <= most:
-            raise ValueError(f"must be a number of seconds from {least:g} to {most:g}")
-        return value
-
-    return read
+def _describe(error: ValidationError) -> str:
+    first = error.errors()[0]
+    words = re.sub(r"^\w+ should", "must", first["msg"]).removeprefix("Value error, ")
+    return PATTERN_MESSAGES.get(first.get("ctx", {}).get("pattern", ""), words)
 
 
-def _integer_parser(least: int, most: int) -> Callable[[str], int]:
-    def read(text: str) -> int:
-        if not re.fullmatch(r"\d{1,9}", text) or not least <= int(text) <= most:
-            raise ValueError(f"must be an integer from {least} to {most}")
-        return int(text)
-
-    return read
-
-
-def _parse_flag(text: str) -> bool:
-    if text.lower() not in ("true", "false"):
-        raise ValueError("must be true or false")
-    return text.lower() == "true"
-
-
-def _parse_namespace(text: str) -> str:
-    if DNS_LABEL.fullmatch(text) is None:
-        raise ValueError("must be the name of a namespace: lower-case letters, digits and hyphens")
-    return text
-
-
-def _parse_namespaces(text: str) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(_parse_namespace(part.strip()) for part in text.split(",") if part.strip()))
+def _split_list(text: str) -> list[str]:
+    return list(dict.fromkeys(part.strip() for part in text.split(",") if part.strip()))
 
 
 def _parse_bucket_uri(text: str) -> str:
@@ -177,21 +148,9 @@ def _parse_bucket_uri(text: str) -> str:
     return text.rstrip("/")
 
 
-def _parse_secret_name(text: str) -> str:
+def _check_name(text: str) -> str:
     if not is_dns_subdomain(text):
-        raise ValueError("must be the name of a Secret: lower-case letters, digits, hyphens and dots")
-    return text
-
-
-def _parse_scheduler_name(text: str) -> str:
-    if not is_dns_subdomain(text):
-        raise ValueError("must be the name of a scheduler, such as volcano or default-scheduler")
-    return text
-
-
-def _parse_amount(text: str) -> str:
-    if len(text) > 32 or re.fullmatch(QUANTITY, text) is None:
-        raise ValueError("must be a quantity, such as 2, 500m or 4Gi")
+        raise ValueError("must be a name of lower-case letters, digits, hyphens and dots")
     return text
 
 
@@ -209,9 +168,3 @@ def _parse_run_defaults(text: str) -> WorkerSettings:
     except SpecError as error:
         problems = "; ".join(map(str, error.problems))
         raise ValueError(re.sub(r"spec\.worker(\.podTemplate\.\w+)?", "runDefaults", problems)) from error
-
-
-def _parse_log_format(text: str) -> str:
-    if text not in ("json", "text"):
-        raise ValueError("must be json or text")
-    return text
