@@ -37,15 +37,6 @@ _IMMUTABLE: Final[dict[str, Any]] = {
 """`gala.spec.immutable_fields` in pydantic's include format."""
 _FIRST_DEFAULTS: Final = {"algorithm": "GALA-A2C", "learners": 4}
 """The values that hashes leave out for the fields whose default has changed. Running runs have such hashes."""
-_POD_FIELDS: Final[dict[str, Any]] = {
-    "worker": True,
-    "checkpoint": {"volume"},
-    "gossip": {"tls"},
-    "code": True,
-    "storage": True,
-    "tracking": {"secret_name"},
-}
-"""The spec fields from which pods are built."""
 
 
 def build_labels(owner: RunObject, component: str = "training") -> dict[str, str]:
@@ -134,11 +125,6 @@ def hash_common_fields(run: GalaRun) -> str:
     common = _dump_non_defaults(run.spec, include={"hyperparameters", "precision"}) if is_common else {}
     identity = code.identify(run.spec.code)
     return hash_json(common | ({"code": identity} if any(identity) else {}))
-
-
-def hash_pod_spec(run: GalaRun, image: str) -> str:
-    """Hash the image and the part of the spec from which pods are built."""
-    return hash_json([image, _dump_non_defaults(run.spec, include=_POD_FIELDS)])
 
 
 def hash_json(content: Any) -> str:

@@ -22,7 +22,7 @@ from gala.spec.pod.worker import CheckpointVolume, WorkerSettings
 from gala.support.installation import installed_version
 from gala_operator.actions import Manifest
 from gala_operator.manifests import defaults, eviction, overlay, protection
-from gala_operator.manifests.metadata import build_metadata, build_pod_labels, conventions_annotation, hash_pod_spec
+from gala_operator.manifests.metadata import build_metadata, build_pod_labels, conventions_annotation
 from gala_operator.observed import RunObject
 from gala_operator.settings import OperatorSettings
 
@@ -235,7 +235,6 @@ def _build_pod(
     labels = {key: value for key, value in labels.items() if variant.is_queued or key not in names.INHERITED_LABELS}
     stamps = {
         names.ANNOTATION_PLAN_EPOCH: str(plan.epoch),
-        names.ANNOTATION_SPEC_HASH: hash_pod_spec(run, image),
         names.ANNOTATION_OPERATOR_VERSION: OPERATOR_VERSION,
         **eviction.build_marks(worker, has_only_copy=variant.has_unique_files and not (checkpoint or spec.storage)),
         **variant.annotations,

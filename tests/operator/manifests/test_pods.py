@@ -159,10 +159,6 @@ def test_a_pod_is_stamped_with_what_it_was_made_from() -> None:
     assert annotations[names.ANNOTATION_ATTEMPT] == "2"
     assert annotations[names.ANNOTATION_PLAN_EPOCH] == "5"
     assert annotations[names.ANNOTATION_OPERATOR_VERSION] == installed_version()
-    changed = learner_of(run_with(worker={"resources": {"limits": {"cpu": 2}}}))["metadata"]["annotations"]
-    assert annotations[names.ANNOTATION_SPEC_HASH] != changed[names.ANNOTATION_SPEC_HASH]
-    longer = learner_of(run_with(totalSteps=1))["metadata"]["annotations"]
-    assert annotations[names.ANNOTATION_SPEC_HASH] == longer[names.ANNOTATION_SPEC_HASH]
 
 
 def test_probes_ask_the_workers_http_server_and_give_it_time_to_start() -> None:
