@@ -1,7 +1,7 @@
 """The output of `decide`: every action that the controller can take on a run.
 
 The controller performs `adopt`, `create_secret`, `apply` in order, `pod_groups`, `delete_claims`, then `delete`,
-`create` and `annotate`, then `release`, `finalize` and `requests`, and then writes the status and posts the Events. A
+`create` and `annotate`, then `requests`, and then writes the status and posts the Events. A
 failed request ends the reconcile, and the next one decides afresh. A refused claim or disruption budget does not end
 it; only the pod of that claim is skipped.
 """
@@ -98,8 +98,6 @@ class Actions:
     """Pods. 409 AlreadyExists counts as success."""
     delete: tuple[DeletePod, ...] = ()
     annotate: tuple[AnnotatePod, ...] = ()
-    release: tuple[str, ...] = ()
-    """Pod IPs whose worker may exit: POST http://IP:7071/release. Best effort."""
     delete_run: bool = False
     """The run's TTL has expired."""
     status: Mapping[str, Any] = field(default_factory=dict)
@@ -109,10 +107,8 @@ class Actions:
     """Time of the next reconcile if nothing changes: a back-off, a deadline, the TTL or withheld progress."""
     poll: bool = False
     """Whether to poll the workers' /status."""
-    finalize: tuple[str, ...] = ()
-    """Pod IPs whose learner is to make the final model: POST http://IP:7071/finalize. Best effort, idempotent."""
     requests: tuple[WorkerRequest, ...] = ()
-    """For shared pods: each learner's /release and /finalize, and commands to their supervisors."""
+    """/release lets a worker exit, and /finalize has it make the final model. Supervisors get commands."""
     delete_claims: tuple[DeleteClaim, ...] = ()
     copy_result: CopyResult | None = None
     create_secret: bool = False

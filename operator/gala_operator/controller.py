@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Final
@@ -292,7 +292,7 @@ class RunController:
             *(self._create(key, run, manifest) for manifest in create),
             *(self._annotate(run, note) for note in actions.annotate),
         )
-        is_rejected = await self._send_requests(key, run, actions)
+        is_rejected = await self._send_requests(key, run, actions.requests)
         await self._restore_secret(key, run)
         if refusals:
             raise refusals[0]
@@ -359,13 +359,8 @@ class RunController:
                 return
         self._supplied[key] = starting
 
-    async def _send_requests(self, key: Key, run: RunObject, actions: Actions) -> bool:
+    async def _send_requests(self, key: Key, run: RunObject, requests: Sequence[WorkerRequest]) -> bool:
         """POST the requests to workers and supervisors. Return whether one has rejected its token."""
-        requests = [
-            *(WorkerRequest(ip=ip, port=names.PORT_HTTP, path="/release") for ip in actions.release),
-            *(WorkerRequest(ip=ip, port=names.PORT_HTTP, path="/finalize") for ip in actions.finalize),
-            *actions.requests,
-        ]
         addressed = {request.ip for request in requests}
         guarded = [
             pod

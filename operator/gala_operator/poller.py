@@ -127,10 +127,6 @@ class Poller:
                     polled.task = asyncio.create_task(self._cycle(key, polled), name=f"poll-{key[1]}")
             await asyncio.sleep(min(TICK_SECONDS, self._poll_seconds / 4))
 
-    async def release(self, ip: str) -> None:
-        """POST /release without a token: allow the worker at that address to exit. Best effort."""
-        await self.send(WorkerRequest(ip=ip, port=names.PORT_HTTP, path="/release"))
-
     async def send(self, request: WorkerRequest, token: str = "", *, uses_https: bool = False) -> bool:
         """POST a request to a worker or a supervisor. Best effort. Return whether it rejected the token."""
 

@@ -244,7 +244,7 @@ class RunScenario:
 
 def idle(actions: Actions) -> bool:
     """Return whether the actions do nothing but write the status."""
-    return (actions.apply, actions.create, actions.delete, actions.annotate, actions.release) == ((),) * 5
+    return (actions.apply, actions.create, actions.delete, actions.annotate, actions.requests) == ((),) * 5
 
 
 @pytest.fixture

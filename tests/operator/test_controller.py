@@ -4,6 +4,7 @@ from datetime import timedelta
 
 import pytest
 
+from action_names import release
 from api_objects import child_raw, pod_raw, run_raw
 from controller_harness import KEY, NOW, STATUS, ControllerHarness, labelled
 from gala_operator.actions import Actions, AnnotatePod, DeletePod, KubernetesEvent
@@ -19,7 +20,7 @@ def test_actions_are_carried_out_in_the_order_of_the_contract() -> None:
         delete=(DeletePod(name="pong-3", uid="pod-pong-3"),),
         create=(labelled(pod_raw(0)),),
         annotate=(AnnotatePod(name="pong-1", uid="pod-pong-1", annotations={"gala.dev/plan-epoch": "4"}),),
-        release=("10.0.0.9",),
+        requests=(release("10.0.0.9"),),
         status=STATUS,
         events=(KubernetesEvent(type="Normal", reason="Created", message="2 learners"),),
         poll=True,

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from action_names import release
 from api_objects import child_raw, pod_raw, run_raw
 from controller_harness import KEY, STATUS, ControllerHarness, labelled
 from gala_operator.actions import Actions, AnnotatePod, DeleteClaim, DeletePod, KubernetesEvent
@@ -113,7 +114,7 @@ def test_a_claim_that_is_refused_keeps_back_its_own_pod_only(how: str) -> None:
         delete=(DeletePod(name="pong-3", uid="pod-pong-3"),),
         create=tuple(labelled(pod_raw(rank)) for rank in range(3)),
         annotate=(AnnotatePod(name="pong-4", uid="pod-pong-4", annotations={"gala.dev/plan-epoch": "4"}),),
-        release=("10.0.0.9",),
+        requests=(release("10.0.0.9"),),
         status={"state": "Degraded"},
     )
     world = ControllerHarness(lambda run, observed: actions)

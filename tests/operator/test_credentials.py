@@ -8,6 +8,7 @@ import kubernetes_validate
 import pytest
 from cryptography import x509
 
+from action_names import release
 from api_objects import pod_raw, run_object, run_raw
 from controller_harness import NOW, STATUS, ControllerHarness
 from gala import names
@@ -95,7 +96,7 @@ def test_a_starting_pod_leaves_the_secret_as_it_is_and_replaces_a_deleted_one(wo
 def commanding(*pods):
     """Return a new controller that sends a request to each of two IPs in every reconcile."""
     stop = WorkerRequest(ip="10.0.0.1", port=names.PORT_SUPERVISOR, path="/learners/1/stop")
-    world = ControllerHarness(lambda run, observed: Actions(release=("10.0.0.0",), requests=(stop,), status=STATUS))
+    world = ControllerHarness(lambda run, observed: Actions(requests=(release("10.0.0.0"), stop), status=STATUS))
     for raw in (run_raw(status=STATUS), *pods):
         world.see(raw)
     return world

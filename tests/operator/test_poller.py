@@ -12,6 +12,7 @@ from aiohttp import web
 from hypothesis import given
 from hypothesis import strategies as st
 
+from action_names import release
 from api_objects import RUN_UID, pod_raw, run_raw
 from gala import names
 from gala.formats.worker_status import Score
@@ -218,7 +219,7 @@ def test_an_unreachable_worker_is_no_error() -> None:
             port = learners.port
         async with poller_of(cache, port) as poller:
             assert await poller.poll(KEY) == 0
-            await poller.release("127.0.1.1")
+            await poller.send(release("127.0.1.1"))
 
     run(scenario)
 
@@ -297,7 +298,7 @@ def test_the_results_pod_is_polled_too() -> None:
 def test_a_request_is_a_post_that_reports_a_rejected_token() -> None:
     async def scenario() -> None:
         async with Learners().serving() as learners, poller_of(Cache(), learners.port) as poller:
-            await poller.release("127.0.1.3")
+            await poller.send(release("127.0.1.3"))
             assert learners.released == ["127.0.1.3"]
             request = WorkerRequest(ip="127.0.1.3", port=names.PORT_HTTP, path="/release")
             assert [await poller.send(request, token) for token in ("outdated", "current")] == [True, False]

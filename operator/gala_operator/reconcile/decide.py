@@ -199,7 +199,6 @@ def _plan_finishing(ctx: ReconcileContext, finish: FinishState, diff: children.C
     return Actions(
         create=() if names.results_name(ctx.run.name) in diff.claims else finish.create,
         delete=finish.delete,
-        finalize=finish.finalize,
         requests=finish.requests,
         requeue_at=finish.requeue_at,
     )

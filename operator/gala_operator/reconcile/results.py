@@ -91,8 +91,6 @@ class FinishState:
     problem: pod_diagnosis.PodProblem | None = None
     host: str | None = None
     """Name of the learner pod that makes the final model in place of the results pod."""
-    finalize: tuple[str, ...] = ()
-    """See `Actions.finalize`."""
     is_storing: bool = False
     """The final model is made, and waits to be stored."""
     host_rank: int | None = None
@@ -145,7 +143,7 @@ def assess_finish(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) 
         done = [learner for learner in learners if learner.state == FINISHED]
         delete, stops = shared_pods.plan_stops(ctx, done) if pod is None else (plan_deletions([pod]), ())
         message = RESUMING_MESSAGE if finish.problem is None else finish.message
-        finish = replace(finish, host=None, host_rank=None, finalize=(), is_storing=False, size=None)
+        finish = replace(finish, host=None, host_rank=None, is_storing=False, size=None)
         return replace(finish, message=message, create=(), delete=delete, requests=stops)
     if pod is None and finish.host is None and not is_due:
         return FinishState(
@@ -235,7 +233,7 @@ def _assess_host(
     is_idle = answer is not None and answer.state == worker_status.IDLE
     if is_idle and host.pod.ip is not None:
         request = WorkerRequest(ip=host.pod.ip, port=host.pod.http_port(host.rank), path="/finalize")
-        finish = replace(finish, requests=(request,)) if ctx.is_shared else replace(finish, finalize=(request.ip,))
+        finish = replace(finish, requests=(request,))
     return _with_answer(ctx, replace(finish, delete=plan_deletions([pod])), host.pod, answer)
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from action_names import deleted
+from action_names import deleted, released
 from api_objects import EPHEMERAL
 from gala_operator.actions import Actions
 from gala_operator.reconcile.base.conditions import Conditions
@@ -17,12 +17,12 @@ from gala_operator.reconcile.status.status import with_problem
 def test_finished_learners_are_released_before_any_cleanup(scene: Any) -> None:
     run = scene().start().end()
     actions = run.step(after=1)
-    assert sorted(actions.release) == ["10.0.0.0", "10.0.0.1", "10.0.0.2"]
+    assert sorted(released(actions)) == ["10.0.0.0", "10.0.0.1", "10.0.0.2"]
     assert (actions.delete, actions.requeue_at) == ((), run.at(50))
     for rank in range(3):
         run.pod(rank, phase="Succeeded", ready=False, exit_code=0)
     actions = run.step(after=1)
-    assert (actions.release, actions.delete) == ((), ())
+    assert (released(actions), actions.delete) == ((), ())
     assert (run.status["ready"], run.status["state"], run.entry(0)["state"]) == ("0/3", "Succeeded", "finished")
     assert run.decide(after=1000) == Actions(status=run.status)
 
@@ -48,7 +48,7 @@ def test_a_pod_in_which_only_a_sidecar_still_runs_is_deleted(scene: Any, policy:
     run = scene(learners=1, runPolicy={"cleanPodPolicy": policy}).start().end()
     run.pod(0, phase="Succeeded", ready=False, exit_code=0, lingering=True)
     actions = run.step(after=1)
-    assert (deleted(actions), actions.release) == (gone, ())
+    assert (deleted(actions), released(actions)) == (gone, ())
 
 
 @pytest.mark.parametrize("policy", ["None", "Running"])

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from action_names import deleted, made
+from action_names import deleted, made, released
 from gala.formats.worker_status import FinishRequest, Score
 from gala.remote.summary import summarise_run
 from gala.remote.view import RunView, format_details
@@ -118,7 +118,7 @@ def test_a_final_model_makes_the_run_succeed(scene: Any) -> None:
         "location": "pod/pong-results",
         "claimName": "pong-results",
     }
-    assert (actions.delete, actions.release) == ((), ())
+    assert (actions.delete, released(actions)) == ((), ())
     assert [event.reason for event in actions.events] == ["Succeeded"]
 
 

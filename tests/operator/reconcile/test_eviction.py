@@ -2,6 +2,7 @@
 
 import pytest
 
+from action_names import release
 from api_objects import pod_raw, run_raw
 from controller_harness import STATUS, ControllerHarness
 from gala.plan import plan
@@ -106,7 +107,9 @@ def test_a_refused_mark_does_not_hold_up_the_run(monkeypatch, caplog):
         raise ApiError(403, "Forbidden", "the annotation is immutable")
 
     note = AnnotatePod(name="pong-0", uid="pod-pong-0", annotations=KEPT, is_optional=True)
-    world = ControllerHarness(lambda run, observed: Actions(annotate=(note,), release=("10.0.0.9",), status=STATUS))
+    world = ControllerHarness(
+        lambda run, observed: Actions(annotate=(note,), requests=(release("10.0.0.9"),), status=STATUS)
+    )
     monkeypatch.setattr(world.cluster, "annotate_pod", refuse)
     world.see(run_raw())
     world.see(pod_raw(0))

@@ -4,7 +4,7 @@ import dataclasses
 
 import pytest
 
-from action_names import deleted, made
+from action_names import deleted, finalized, made, released
 from api_objects import EPHEMERAL
 from gala_operator.observed import ResultsProgress
 from gala_operator.reconcile.base import conditions
@@ -50,7 +50,7 @@ def ended(scene, **spec):
     answer(run, 0, "ready")
     run.step()
     actions = run.step(after=1)
-    assert (actions.release, made(actions)) == (("10.0.0.1", "10.0.0.2"), [])
+    assert (released(actions), made(actions)) == (("10.0.0.1", "10.0.0.2"), [])
     for rank in (1, 2):
         run.pod(rank, phase="Succeeded", ready=False, exit_code=0)
     return run
@@ -69,12 +69,12 @@ def test_a_refusal_makes_a_learner_the_host_at_once_and_no_model_is_dropped(scen
     refuse(run, refusal)
     actions = run.step()
     assert run.status["results"] == {"host": "pong-0"}
-    assert actions.finalize == (), "the choice is written first"
+    assert finalized(actions) == (), "the choice is written first"
     actions = run.step()
-    assert (actions.finalize, actions.apply, actions.create, actions.delete) == (("10.0.0.0",), (), (), ())
+    assert (finalized(actions), actions.apply, actions.create, actions.delete) == (("10.0.0.0",), (), (), ())
     answer(run, 0, "evaluating")
     actions = run.step(after=3600)
-    assert (actions.finalize, actions.create, actions.delete) == ((), (), ())
+    assert (finalized(actions), actions.create, actions.delete) == ((), (), ())
     answer(run, 0, "ready")
     run.step()
     assert (run.status["state"], run.status["finalModel"]["averaged"]) == ("Succeeded", list(range(learners)))
@@ -92,7 +92,7 @@ def test_a_results_pod_that_finds_no_room_is_given_up_after_ten_seconds(scene, w
     assert "host" not in run.status["results"]
     run.step(after=1)
     actions = run.step()
-    assert (deleted(actions), actions.finalize) == (["pong-results"], ("10.0.0.0",))
+    assert (deleted(actions), finalized(actions)) == (["pong-results"], ("10.0.0.0",))
 
 
 def test_a_limit_range_is_satisfied_by_a_larger_results_pod_instead(scene):
@@ -121,7 +121,7 @@ def test_a_host_that_gives_up_is_replaced_by_another_learner(scene):
     assert made(run.step()) == ["pong-results"]
     refuse(run, POD_QUOTA)
     run.step()
-    assert run.step().finalize == ("10.0.0.1",)
+    assert finalized(run.step()) == ("10.0.0.1",)
 
 
 def test_a_host_that_finds_no_usable_model_fails_the_run(scene):
@@ -129,7 +129,7 @@ def test_a_host_that_finds_no_usable_model_fails_the_run(scene):
     answer(run, 0, "failed")
     run.step()
     assert run.condition("Failed")["reason"] == "NoFinalModel"
-    assert len(run.step().release) == 3
+    assert len(released(run.step())) == 3
 
 
 def test_without_a_volume_the_host_exits_only_when_the_results_pod_has_a_copy(scene):
@@ -142,25 +142,25 @@ def test_without_a_volume_the_host_exits_only_when_the_results_pod_has_a_copy(sc
     assert run.status["message"].startswith(run.condition("Succeeded")["message"])
     assert conditions.get_refusal(run.run.recorded) == POD_QUOTA
     actions = run.step(after=100_000)
-    assert (made(actions), actions.release, actions.delete, actions.events) == (["pong-results"], (), (), ())
+    assert (made(actions), released(actions), actions.delete, actions.events) == (["pong-results"], (), (), ())
     run.pod(None, ready=False)
-    assert run.step().release == ()
+    assert released(run.step()) == ()
     assert availability(run) == ("Served", "pod/pong-0")
     run.pod(None, ready=True)
-    assert run.step().release == (), "the new location is written first"
+    assert released(run.step()) == (), "the new location is written first"
     assert availability(run) == ("Served", "pod/pong-results")
-    assert run.step(after=1).release == ("10.0.0.0",)
+    assert released(run.step(after=1)) == ("10.0.0.0",)
     assert deleted(run.step(after=30)) == ["pong-0"]
 
 
 def test_with_a_volume_the_host_exits_and_the_results_pod_mounts_its_claim(scene):
     run = ended(scene, checkpoint=VOLUME)
     actions = run.step()
-    assert (made(actions), actions.release) == ([], ())
+    assert (made(actions), released(actions)) == ([], ())
     run.step(after=30)
     assert availability(run) == ("Restoring", "pod/pong-results")
     actions = run.step(after=1)
-    assert (made(actions), actions.release) == ([], ("10.0.0.0",))
+    assert (made(actions), released(actions)) == ([], ("10.0.0.0",))
     run.pod(0, phase="Succeeded", ready=False, exit_code=0)
     (pod,) = run.step().create
     assert {"name": "gala-output", "persistentVolumeClaim": {"claimName": "pong-0"}} in pod["spec"]["volumes"]
@@ -189,6 +189,6 @@ def test_clean_pod_policy_all_removes_the_host_too(scene):
     run = hosting(scene, checkpoint=VOLUME, runPolicy={"cleanPodPolicy": "All"})
     answer(run, 0, "ready")
     run.step()
-    assert len(run.step().release) == 3
+    assert len(released(run.step())) == 3
     assert deleted(run.step(after=30)) == ["pong-0", "pong-1", "pong-2"]
     assert (availability(run)[0], run.status["finalModel"]["claimName"]) == ("OnVolumeOnly", "pong-0")

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from action_names import made
+from action_names import finalized, made
 from gala import names
 from gala.crd.status_schema import FinalModel
 from gala.formats.model_card import ENV_RUN_HAS_ENDED, EXIT_NO_MODEL
@@ -128,7 +128,7 @@ def test_a_new_run_neither_reads_nor_writes_a_kept_results_claim(scene, change):
     assert (made(run.step()), made(run.step(after=10)), "originalUID" in run.status) == ([], [], False)
     assert "results claim is released" in run.status["message"]
     run.answer(0, state="finished", results=ResultsProgress(pod_uid="uid-pong-0", state="idle"))
-    assert (made(run.step()), run.step().finalize) == ([], ("10.0.0.0",))
+    assert (made(run.step()), finalized(run.step())) == ([], ("10.0.0.0",))
     run.answer(0, state="finished", results=ResultsProgress(pod_uid="uid-pong-0", state="ready", card={}))
     run.step()
     assert (run.status["finalModel"]["claimName"], run.children[RESULTS].owner_uid) == ("pong-0", None)

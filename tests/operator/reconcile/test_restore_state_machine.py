@@ -13,6 +13,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
+from action_names import finalized
 from gala import names
 from gala_operator.kinds import CLAIM, POD
 from gala_operator.observed import ANNOTATION_RELEASED, ResultsProgress
@@ -60,7 +61,7 @@ class ClusterWithClaims(SimulatedCluster):
         return replace(super().progress(pod), results=hosted if pod.uid in self.finished else None)
 
     def carry_out(self, actions, *, dies=False):
-        self.hosts |= set(actions.finalize)
+        self.hosts |= set(finalized(actions))
         for kind, name in actions.adopt:
             objects, key = (self.pods, name) if kind == POD else (self.children, (kind, name))
             if kind != CLAIM or ANNOTATION_RELEASED not in objects[key].annotations:

@@ -214,7 +214,7 @@ def test_every_learner_is_released_at_its_own_port(shared):
     run = shared(learners=6).start().end()
     actions = run.step(after=1)
     ports = [("0", 7071), ("0", 7073), ("0", 7075), ("0", 7077), ("4", 7071), ("4", 7073)]
-    assert (posts(actions), actions.release) == ([f"10.0.0.{pod}:{port}/release" for pod, port in ports], ())
+    assert posts(actions) == [f"10.0.0.{pod}:{port}/release" for pod, port in ports]
     run.pod(0, phase="Succeeded", ready=False)
     assert deleted(run.step(after=30)) == ["pong-4"]
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from action_names import finalized
 from api_objects import CREATED
 from gala_operator.kube.pod_events import find_warning
 from gala_operator.observed import ResultsProgress
@@ -76,7 +77,7 @@ def test_a_finished_learner_whose_sidecar_is_down_makes_the_model(scene):
     assert run.step().create == ()
     run.answer(0, state="finished", results=IDLE)
     run.step()
-    assert run.step().finalize == ("10.0.0.0",)
+    assert finalized(run.step()) == ("10.0.0.0",)
     made = ResultsProgress(pod_uid="uid-pong-0", state="ready", card={"evaluationError": "Connection refused"})
     run.answer(0, state="finished", results=made)
     run.step()
@@ -92,7 +93,7 @@ def test_a_results_pod_whose_sidecar_never_starts_is_given_up(scene, can_host):
     assert run.step(after=299).requeue_at == run.at(run.seconds + 1)
     run.step(after=1)
     actions = run.step(after=2)
-    assert ([each.name for each in actions.delete], bool(actions.finalize)) == (["pong-results"], can_host)
+    assert ([each.name for each in actions.delete], bool(finalized(actions))) == (["pong-results"], can_host)
     del run.pods["pong-results"]
     assert ["initContainers" in pod["spec"] for pod in run.step().create] == [False] * (not can_host)
 

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from action_names import deleted, made
+from action_names import deleted, made, released
 from gala.formats.worker_status import StorageStatus
 from gala_operator.observed import ResultsProgress
 from gala_operator.reconcile.status.status import with_problem
@@ -148,7 +148,7 @@ def test_a_model_below_the_minimum_is_stored_too(scene):
 @pytest.mark.parametrize("checkpoint", [{}, {"volume": {"size": "1Gi"}}])
 def test_no_pod_stays_for_a_stored_model_and_none_is_recreated(scene, policy, checkpoint):
     run = stored(scene, runPolicy={"cleanPodPolicy": policy}, checkpoint=checkpoint)
-    assert sorted(run.step(after=1).release) == ["10.0.0.0", "10.0.0.1", "10.0.0.2", "10.0.0.200"]
+    assert sorted(released(run.step(after=1))) == ["10.0.0.0", "10.0.0.1", "10.0.0.2", "10.0.0.200"]
     assert sorted(deleted(run.step(after=30))) == sorted(run.pods)
     run.evict(None, removed=True)
     run.pods.clear()
@@ -177,7 +177,7 @@ def test_a_host_stores_the_model_and_is_released_with_the_others(scene):
     answer("ready", uri=MODEL, card={"evaluation": {"greedy": {"meanReturn": 9.5}}})
     run.step()
     actions = run.step(after=1)
-    assert (run.status["state"], len(actions.release), made(actions)) == ("Succeeded", 3, [])
+    assert (run.status["state"], len(released(actions)), made(actions)) == ("Succeeded", 3, [])
 
 
 def test_expiry_and_deletion_say_where_the_files_remain(scene):

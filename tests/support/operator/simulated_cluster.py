@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any
 
+from action_names import released
 from api_objects import EPHEMERAL, START, run_object
 from gala import names
 from gala.algorithms import ALGORITHMS
@@ -46,7 +47,7 @@ def check(value: Any, schema: dict[str, Any], path: str = "status") -> None:
 def idle(actions: Actions) -> bool:
     """Return whether the actions do nothing but write the status."""
     writes = (actions.apply, actions.create, actions.delete, actions.delete_claims, actions.annotate)
-    return not any((*writes, actions.release, actions.requests))
+    return not any((*writes, actions.requests))
 
 
 class SimulatedCluster:
@@ -195,7 +196,7 @@ class SimulatedCluster:
                 assert epoch > pod.plan_epoch or epoch <= self.plan_epoch
                 self.replace(pod.name, plan_epoch=max(epoch, pod.plan_epoch))
                 self.take_up_plan(pod, self.plan_epoch)
-        for ip in actions.release:
+        for ip in released(actions):
             for pod in list(self.pods.values()):
                 if pod.ip == ip and pod.phase == "Running":
                     assert self.has_ended

@@ -87,7 +87,9 @@ class SharedCluster(SimulatedCluster):
             for pod, rank in self.processes(STARTING, RUNNING, BACKOFF, STOPPED):
                 if pod.ip == request.ip:
                     self.receive(self.supervisors[pod.uid], pod, rank, (request.port, request.path))
-        super().carry_out(actions, dies=dies)
+        supervised = {pod.ip for pod in self.pods.values() if pod.rank is not None}
+        others = tuple(request for request in actions.requests if request.ip not in supervised)
+        super().carry_out(dataclasses.replace(actions, requests=others), dies=dies)
 
     def receive(self, supervisor: Supervisor, pod: ObservedPod, rank: int, target: tuple[int, str]) -> None:
         is_stopped = supervisor.learners[rank].state == STOPPED

@@ -72,11 +72,9 @@ def decide_cleanup(run: RunObject, observed: Observed, now: datetime, settings: 
     lingering = [pod for pod in workers if pod.lingering]
     overdue = [pod for pod in running if pod not in kept]
     superfluous = () if exiting else _apply_clean_pod_policy(policy, own, overdue, lingering)
-    release, requests = _plan_releases(run, exiting, kept if now < end + exit_time else ())
     after = _build_ended_status(run, observed, served, now)
     return Actions(
-        release=release,
-        requests=requests,
+        requests=_plan_releases(run, exiting, kept if now < end + exit_time else ()),
         create=() if served is None else served.create,
         delete=losses.add_deletions(superfluous if served is None else (*superfluous, *served.delete)),
         copy_result=None if served is None else served.copy,
@@ -96,18 +94,18 @@ def _holds_only_model(run: RunObject, pod: ObservedPod) -> bool:
 
 def _plan_releases(
     run: RunObject, exiting: Sequence[ObservedPod], kept: Sequence[ObservedPod]
-) -> tuple[tuple[str, ...], tuple[WorkerRequest, ...]]:
-    """Return `Actions.release` and `.requests`: for the workers in `exiting`, and all but the host in `kept`."""
+) -> tuple[WorkerRequest, ...]:
+    """Return the releases of the workers in `exiting`, and of all but the host in `kept`."""
     by_name = {pod.name: pod for pod in (*exiting, *kept) if not pod.deleting}
     host_rank = run.recorded.results.host_rank if kept else None
     shared = {rank: entry.pod for rank, entry in run.recorded.learners_by_rank().items() if entry.pod}
-    requests = tuple(
+    workers = [(name, rank) for rank, name in shared.items() if rank != host_rank]
+    workers += [(pod.name, pod.rank or 0) for pod in exiting if pod.name not in shared.values()]
+    return tuple(
         WorkerRequest(ip=pod.ip, port=pod.http_port(rank), path="/release")
-        for rank, name in shared.items()
-        if (pod := by_name.get(name)) is not None and pod.ip is not None and rank != host_rank
+        for name, rank in workers
+        if (pod := by_name.get(name)) is not None and pod.ip is not None
     )
-    alone = by_name.keys() - shared.values()
-    return tuple(pod.ip for pod in exiting if pod.ip is not None and pod.name in alone), requests
 
 
 def _expiry_event(run: RunObject, observed: Observed) -> KubernetesEvent:
