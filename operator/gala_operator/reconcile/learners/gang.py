@@ -16,7 +16,7 @@ import random
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import Final, NamedTuple
+from typing import Final
 
 from gala.crd.status_schema import MAX_CAUSE, GangStatus
 from gala.spec.run import DEFAULT_GANG_TIMEOUT_SECONDS, DEFAULT_QUOTA_TIMEOUT_SECONDS
@@ -65,40 +65,11 @@ def assess_gang(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) ->
     if ctx.spec.run_policy.gang_timeout_seconds == 0 or _can_train(ctx, placed):
         return GangDecision()
     before = GangStatus.read(ctx.recorded.gang)
-    match _find_state(ctx, learners, before):
-        case _Releasing(retry_at):
-            return _continue_release(ctx, learners, before, retry_at)
-        case _Incomplete() as incomplete:
-            return _wait_or_release(ctx, learners, before, incomplete)
-        case _Holding():
-            return GangDecision(status=GangStatus(releases=before.releases) if before.releases else None)
-
-
-class _Holding:
-    """The run keeps its pods: it may yet get the rest, or would lose training."""
-
-
-class _Incomplete(NamedTuple):
-    """The run holds pods, and finds no room for others that it needs."""
-
-    held: list[ObservedPod]
-    short: list[LearnerAssessment]
-    is_over_quota: bool
-
-
-class _Releasing(NamedTuple):
-    """The run deletes its pods, and creates none."""
-
-    retry_at: datetime
-
-
-def _find_state(
-    ctx: ReconcileContext, learners: Sequence[LearnerAssessment], before: GangStatus
-) -> _Holding | _Incomplete | _Releasing:
+    holding = GangDecision(status=GangStatus(releases=before.releases) if before.releases else None)
     if any(_would_lose_training(ctx, each) for each in learners):
-        return _Holding()
+        return holding
     if before.retry_time is not None:
-        return _Releasing(before.retry_time)
+        return _continue_release(ctx, learners, before, before.retry_time)
     short = [each for each in learners if _finds_no_room(ctx, each)]
     obtainable = {each.rank for each in learners if each.state != FAILED and not _finds_no_room(ctx, each)}
     is_over_quota = any(each.pod is None for each in short)
@@ -106,15 +77,9 @@ def _find_state(
     held = [pod for pod in ctx.pods.values() if pod.is_live and (is_over_quota or _has_node(pod))]
     # The replacement of a lost pod or claim depends on how long it has waited, and on the other learners being ready.
     is_losing = any(each.reason != pod_diagnosis.UNSCHEDULABLE for each in ctx.losses.problems.values())
-    is_stuck = short and held and not is_losing and not _can_train(ctx, obtainable)
-    return _Incomplete(held, short, is_over_quota) if is_stuck else _Holding()
+    if not short or not held or is_losing or _can_train(ctx, obtainable):
+        return holding
 
-
-def _wait_or_release(
-    ctx: ReconcileContext, learners: Sequence[LearnerAssessment], before: GangStatus, state: _Incomplete
-) -> GangDecision:
-    """Wait for the timeout, and then record the release."""
-    held, short, is_over_quota = state
     since = times.not_after(before.incomplete_time, ctx.now)
     timeout = _choose_timeout(ctx, learners, is_over_quota=is_over_quota)
     due = max(since, *(pod.scheduled or pod.created for pod in held)) + timeout
