@@ -12,6 +12,7 @@ from posixpath import normpath
 from typing import Any, Final
 
 from gala import names
+from gala.crd.status_schema import RequestedSize
 from gala.placement.labels import build_recommended_labels
 from gala.placement.resources import list_sidecar_devices
 from gala.spec.base import Section
@@ -106,17 +107,21 @@ def build_resources(worker: WorkerSettings, *, with_gpus: bool = True) -> dict[s
     )
 
 
-def build_results_resources(worker: WorkerSettings, *, small_requests: bool, reduced_limits: bool) -> dict[str, Any]:
+def build_results_resources(worker: WorkerSettings, size: RequestedSize | None) -> dict[str, Any]:
     """Return the results pod's resources, without GPUs or other devices.
 
-    They are a learner's, capped by `RESULTS_REQUESTS` if `small_requests` and by `RESULTS_LIMITS` if `reduced_limits`.
+    They are a learner's, capped by `RESULTS_REQUESTS`. `size` may lift that cap, or add that of `RESULTS_LIMITS`.
     """
     limits = {name: value for name, value in worker.resources.limits.items() if name in RESULTS_REQUESTS}
     asked = {name: value for name, value in worker.resources.requests.items() if name in RESULTS_REQUESTS}
-    if reduced_limits:
+    if size and size.reduced_limits:
         # Set both limits even if the run has none, or a LimitRange would add its defaults.
         limits = {**limits, **RESULTS_LIMITS, **_cap(RESULTS_LIMITS, limits)}
-    requests = _cap(RESULTS_REQUESTS, {**limits, **asked}) if small_requests else _cap({**asked, **limits}, asked)
+    requests = (
+        _cap({**asked, **limits}, asked)
+        if size and size.learner_requests
+        else _cap(RESULTS_REQUESTS, {**limits, **asked})
+    )
     return _without_empty({"requests": requests, "limits": limits})
 
 

@@ -14,6 +14,7 @@ from posixpath import join
 from typing import Any, Final
 
 from gala import names
+from gala.crd.status_schema import RequestedSize
 from gala.formats import model_card, pod_status
 from gala.placement import pods, resources
 from gala.plan import RunPlan
@@ -89,8 +90,7 @@ def build_results_pod(
     *,
     created: datetime,
     settings: OperatorSettings,
-    small_requests: bool = True,
-    reduced_limits: bool = False,
+    size: RequestedSize | None = None,
     claim: str | None = None,
     copy_from: str | None = None,
     lost_ranks: Sequence[int] = (),
@@ -99,7 +99,7 @@ def build_results_pod(
 ) -> Manifest:
     """Build the pod that collects, averages, evaluates and serves the learners' final models.
 
-    For `small_requests` and `reduced_limits` see `overlay.build_results_resources`. To serve an existing model, the pod
+    For `size` see `overlay.build_results_resources`. To serve an existing model, the pod
     mounts `claim`, or copies the result from the address `copy_from`. It does not wait for `lost_ranks`. Only
     `with_gpu` does it request a GPU, and then a learner's resources too, since it holds a whole scene.
     """
@@ -110,7 +110,7 @@ def build_results_pod(
         worker = _without_sidecars(worker)
     if with_gpu and not worker.resource_claims:  # claims decide the number themselves
         worker = worker.model_copy(update={"gpus": 1})
-    small = overlay.build_results_resources(worker, small_requests=small_requests, reduced_limits=reduced_limits)
+    small = overlay.build_results_resources(worker, size)
     if copy_from is not None or (is_stored and volume is not None and volume.claim_name is None):
         volume = None
     variant = _PodVariant(
@@ -138,11 +138,17 @@ def build_results_pod(
 
 
 def build_files_pod(
-    run: GalaRun, owner: RunObject, plan: RunPlan, rank: int, *, settings: OperatorSettings, **size: bool
+    run: GalaRun,
+    owner: RunObject,
+    plan: RunPlan,
+    rank: int,
+    *,
+    settings: OperatorSettings,
+    size: RequestedSize | None = None,
 ) -> Manifest:
     """Build a pod that serves the claim of the exited pod whose first learner is `rank`, under that pod's DNS name.
 
-    It has the role, and with the keywords `size` the resources, of the results pod that downloads from it.
+    It has the role, and with `size` the resources, of the results pod that downloads from it.
     """
     worker, learner = (
         _without_sidecars(_resolve_worker(run.spec, owner, 0, settings)),
@@ -161,7 +167,7 @@ def build_files_pod(
         environment={names.ENV_RANK: str(rank)},
         readiness_path="/healthz",
         gpus=0,
-        resources=overlay.build_results_resources(worker, **size),
+        resources=overlay.build_results_resources(worker, size),
         scheduling=overlay.build_results_scheduling(worker),
     )
     return _build_pod(run, owner, plan, settings, variant)

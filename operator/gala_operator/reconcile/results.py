@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from gala import names
 from gala.crd.status_schema import (
@@ -62,8 +62,6 @@ LIMIT_RANGE: Final = re.compile(r" per (Container|Pod) is ")
 """Matches a refusal by a LimitRange."""
 QUOTA_OF_LIMITS: Final = re.compile(r"exceeded quota: .*requested: \S*limits\.")
 """Matches a refusal by a ResourceQuota that concerns a limit, not only a request."""
-LEARNER_REQUESTS_NOTE: Final = "its pod has a learner's requests"
-REDUCED_LIMITS_NOTE: Final = "its pod has lower limits than a learner"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -97,7 +95,7 @@ class FinishState:
     """The host's rank, if it shares its pod."""
     requests: tuple[WorkerRequest, ...] = ()
     """See `Actions.requests`."""
-    size: ResultsPodSize | None = None
+    size: RequestedSize | None = None
     """Size of the results pod, if it is to be created now."""
 
     def to_status(self) -> ResultsStatus:
@@ -107,7 +105,7 @@ class FinishState:
             host=self.host,
             host_rank=self.host_rank,
             storing=self.is_storing or None,
-            requested_size=None if self.size is None else self.size.to_status(),
+            requested_size=self.size,
             **(self.history.to_status() if self.history.failures else {}),
         )
 
@@ -263,7 +261,7 @@ def _cannot_start(ctx: ReconcileContext, pod: ObservedPod | None) -> bool:
     if not refusal or status.results.requested_size is None:
         return False
     return not (
-        LIMIT_RANGE.search(refusal) and _read_last_size(status).small_requests
+        LIMIT_RANGE.search(refusal) and not status.results.requested_size.learner_requests
     )  # a LimitRange that admits the learners admits a results pod of their size
 
 
@@ -309,46 +307,20 @@ def _append_note(finish: FinishState, note: str) -> FinishState:
     return replace(finish, message=f"{finish.message} {note}", outcome=outcome)
 
 
-class ResultsPodSize(NamedTuple):
-    """The size of the results pod's requests and limits; see `manifests.build_results_pod`."""
-
-    small_requests: bool = True
-    reduced_limits: bool = False
-
-    def to_status(self) -> RequestedSize:
-        """Return `status.results.requestedSize`, from which `choose_pod_size` continues after a refusal."""
-        return RequestedSize(learner_requests=not self.small_requests, reduced_limits=self.reduced_limits)
-
-    def __str__(self) -> str:
-        """Describe the non-default choices, for a status message."""
-        unusual = (
-            LEARNER_REQUESTS_NOTE if not self.small_requests else "",
-            REDUCED_LIMITS_NOTE if self.reduced_limits else "",
-        )
-        return "".join(f"; {each}" for each in unusual if each)
-
-
-def choose_pod_size(status: RunStatus) -> ResultsPodSize:
+def choose_pod_size(status: RunStatus) -> RequestedSize:
     """Choose a size that the API server may admit, based on its last refusal.
 
     A LimitRange may demand larger requests, or limits closer to the requests; it admitted the learners, so it admits
     their size. A quota may have less left than a learner's limits. If both refuse, both adjustments apply. If that is
     refused too, the sequence starts again.
     """
-    refusal = conditions.get_refusal(status)
-    if not refusal:
-        return ResultsPodSize()
-    before = _read_last_size(status)
-    if before == ResultsPodSize(small_requests=False, reduced_limits=True):
-        return ResultsPodSize()
+    refusal, last = conditions.get_refusal(status), RequestedSize.read(status.results.requested_size)
+    if not refusal or (last.learner_requests and last.reduced_limits):
+        return RequestedSize(learner_requests=False, reduced_limits=False)
     if LIMIT_RANGE.search(refusal):
-        return before._replace(small_requests=False)
-    return before._replace(reduced_limits=before.reduced_limits or bool(QUOTA_OF_LIMITS.search(refusal)))
-
-
-def _read_last_size(status: RunStatus) -> ResultsPodSize:
-    last = status.results.requested_size or RequestedSize()
-    return ResultsPodSize(small_requests=not last.learner_requests, reduced_limits=last.reduced_limits)
+        return RequestedSize(learner_requests=True, reduced_limits=last.reduced_limits)
+    is_reduced = last.reduced_limits or bool(QUOTA_OF_LIMITS.search(refusal))
+    return RequestedSize(learner_requests=last.learner_requests, reduced_limits=is_reduced)
 
 
 def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod | None) -> FinishState:
@@ -363,7 +335,6 @@ def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod
         if retry_at is not None and retry_at > now:
             return FinishState(since=since, message=message, history=before, requeue_at=retry_at)
         chosen = choose_pod_size(ctx.recorded)
-        message = f"{MAKING_MESSAGE}{chosen}."
         manifest = manifests.build_results_pod(
             ctx.document,
             ctx.run,
@@ -373,7 +344,7 @@ def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod
             lost_ranks=[rank for rank in ctx.plan.ranks if ctx.losses.is_lost(ctx.pod_name(rank))],
             with_gpu=_needs_gpu(ctx),
             with_sidecars=before.last is None or before.last.reason != pod_diagnosis.SIDECAR_FAILED,
-            **chosen._asdict(),
+            size=chosen,
         )
         free = not ctx.is_name_taken(names.results_name(ctx.run.name))
         return FinishState(

@@ -102,9 +102,7 @@ def pods_of(run: GalaRun) -> dict[str, Manifest]:
         manifests.build_learner_pod(run, OWNER, plan_of(run), rank, attempt=0, created=made, settings=SETTINGS)
         for rank in range(run.spec.learners)
     ]
-    results = manifests.build_results_pod(
-        run, OWNER, plan_of(run), created=made, settings=SETTINGS, small_requests=True
-    )
+    results = manifests.build_results_pod(run, OWNER, plan_of(run), created=made, settings=SETTINGS)
     return {pod["metadata"]["name"]: pod for pod in (*learners, results)}
 
 

@@ -49,7 +49,7 @@ def test_the_results_pod_runs_them_with_its_small_requests_and_a_pod_that_only_s
     run = make_run()
     pod = results_of(run)
     assert [each["resources"] for each in pod["spec"]["initContainers"]] == [container_of(pod)["resources"]] * 2
-    files = build_files_pod(run, OWNER, plan(run), 0, settings=SETTINGS, small_requests=True, reduced_limits=False)
+    files = build_files_pod(run, OWNER, plan(run), 0, settings=SETTINGS)
     assert "initContainers" not in files["spec"]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from gala import names
+from gala.crd.status_schema import RequestedSize
 from pod_manifests import container_of, environment_of, learner_of, results_of, run_with
 from worker_specs import EVERYTHING
 
@@ -33,7 +34,7 @@ def test_the_results_pod_finds_room_while_the_learners_hold_theirs() -> None:
     assert container_of(small)["resources"]["requests"] == {"cpu": "20m", "memory": "100Mi"}
     assert container_of(results_of(run_with()))["resources"] == {"requests": {"cpu": "50m", "memory": "128Mi"}}
     asked = {"requests": {"cpu": "4"}, "limits": {"cpu": "4", "memory": "8Gi", "example.com/fpga": "1"}}
-    as_much_as_a_learner = results_of(run_with(worker={"resources": asked}), small_requests=False)
+    as_much_as_a_learner = results_of(run_with(worker={"resources": asked}), size=RequestedSize(learner_requests=True))
     assert container_of(as_much_as_a_learner)["resources"] == {
         "requests": {"cpu": "4"},
         "limits": {"cpu": "4", "memory": "8Gi"},
@@ -54,6 +55,6 @@ def test_an_autoscaler_leaves_the_only_copy_of_the_result_where_it_is() -> None:
 def test_the_results_pod_limits_its_local_storage_where_learners_do(reduced_limits: bool) -> None:
     """A quota on ephemeral storage refuses pods without a limit, and the pod stores the learners' files."""
     run = run_with(worker={"resources": {"limits": {"ephemeral-storage": "20Gi"}}})
-    asked = container_of(results_of(run, reduced_limits=reduced_limits))["resources"]
+    asked = container_of(results_of(run, size=RequestedSize(reduced_limits=reduced_limits)))["resources"]
     assert asked["limits"]["ephemeral-storage"] == "20Gi"
     assert asked["requests"]["ephemeral-storage"] == "1Gi"

@@ -16,7 +16,6 @@ from pod_manifests import OWNER, SETTINGS, learner_of, results_of, run_with
 AUTOSCALER, KARPENTER = "cluster-autoscaler.kubernetes.io/safe-to-evict", "karpenter.sh/do-not-disrupt"
 FREE, KEPT = {AUTOSCALER: "true"}, {AUTOSCALER: "false", KARPENTER: "true"}
 VOLUME, STORAGE = {"checkpoint": {"volume": {"size": "1Gi"}}}, {"storage": {"uri": "s3://runs"}}
-SIZE = {"small_requests": True, "reduced_limits": False}
 
 
 def marks_of(manifest):
@@ -58,7 +57,7 @@ def test_pods_after_the_end_are_kept_only_with_the_only_copy_of_the_result():
     run = run_with(**VOLUME)
     assert [marks_of(results_of(run_with(**spec))) for spec in ({}, VOLUME, STORAGE)] == [KEPT, FREE, FREE]
     assert marks_of(results_of(run, copy_from="pong-0:7071")) == KEPT
-    assert marks_of(manifests.build_files_pod(run, OWNER, plan(run), 1, settings=SETTINGS, **SIZE)) == FREE
+    assert marks_of(manifests.build_files_pod(run, OWNER, plan(run), 1, settings=SETTINGS)) == FREE
 
 
 def test_a_run_may_keep_its_pods_but_not_give_up_the_only_copy():

@@ -74,7 +74,7 @@ def test_a_results_pod_whose_limits_a_quota_refuses_is_made_with_lower_ones(scen
     run.step()
     resources_after(run, "exceeded quota: team, requested: requests.cpu=50m, used: limits.cpu=4", LITTLE, LEARNERS)
     resources_after(run, QUOTA, LITTLE, LOW)
-    assert "lower limits" in run.condition("Progressing")["message"]
+    assert run.status["results"]["requestedSize"]["reducedLimits"]
     resources_after(run, "exceeded quota: team, requested: pods=1, used: pods=2, limited: pods=2", LITTLE, LOW)
 
 

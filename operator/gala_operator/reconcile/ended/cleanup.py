@@ -223,14 +223,9 @@ def _build_ended_status(run: RunObject, observed: Observed, served: ServingState
         conditions.NAME_TAKEN,
     ):
         table.set("PodsReady", False, "Ended", "The run has ended.")
-    results = before.results | ResultsStatus(
-        requested_size=served.size.to_status() if served and served.create else None
-    )
-    if served is not None:
-        ended = results_serving.read_end_message(run).removesuffix(".")
-        table.set("Progressing", False, before.condition("Progressing").reason, f"{ended}{served.size}.")
-        if served.history.failures:
-            results |= ResultsStatus(**served.history.to_status())
+    results = before.results | ResultsStatus(requested_size=served.size if served and served.create else None)
+    if served is not None and served.history.failures:
+        results |= ResultsStatus(**served.history.to_status())
     after = before | status.restate(run, before.state, results_serving.compose_message(run, served))
     rate = None if before.steps_per_second is None else 0.0
     after |= status.build_readiness(ready, len(learners))

@@ -18,7 +18,7 @@ A results pod that a queue manages, as a namespace's default queue does, has its
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -31,6 +31,7 @@ from gala.crd.status_schema import (
     SERVED,
     STORED,
     FinalModel,
+    RequestedSize,
     ResultsStatus,
     RunStatus,
 )
@@ -47,7 +48,7 @@ from gala_operator.reconcile.base.lost_nodes import NodeLosses
 from gala_operator.reconcile.children import children, volumes
 from gala_operator.reconcile.ended import quota, remaking
 from gala_operator.reconcile.learners.learners import is_ready
-from gala_operator.reconcile.results import MAX_FAILURES, ResultsPodSize, choose_pod_size, read_final_model
+from gala_operator.reconcile.results import MAX_FAILURES, choose_pod_size, read_final_model
 from gala_operator.reconcile.status.status import MAX_MESSAGE
 from gala_operator.settings import OperatorSettings
 
@@ -77,7 +78,7 @@ class ServingState:
     problem: str = ""
     """Sentence for `status.message` that says why the result cannot be fetched; empty if it can, or will be soon."""
     create: tuple[Manifest, ...] = ()
-    size: ResultsPodSize = field(default_factory=ResultsPodSize)
+    size: RequestedSize | None = None
     """Size of the pod in `create`."""
     delete: tuple[DeletePod, ...] = ()
     requeue_at: datetime | None = None
@@ -231,13 +232,17 @@ class _ServingAssessor:
             )
         plan, size = children.compute_plan(run, self._document, self._observed), choose_pod_size(run.recorded)
         files = tuple(
-            manifests.build_files_pod(self._document, run, plan, first, settings=self._settings, **size._asdict())
+            manifests.build_files_pod(self._document, run, plan, first, settings=self._settings, size=size)
             for first in others
             if manifests.files_pod_name(run.name, first) not in self._pods
         )
         detail = f"The claim {self.claim} is bound to a lost node; the model is made again from the learners' claims."
         return replace(
-            served, create=(*files, *served.create), remake_claim=source, detail=f"{detail} {served.problem}".strip()
+            served,
+            create=(*files, *served.create),
+            size=size,
+            remake_claim=source,
+            detail=f"{detail} {served.problem}".strip(),
         )
 
     def _from_own_place(self) -> ServingState:
@@ -354,7 +359,7 @@ class _ServingAssessor:
             claim=claim or self.claim or None,
             lost_ranks=lost_ranks,
             copy_from=copy_from,
-            **chosen._asdict(),
+            size=chosen,
         )
         # A terminated learner pod is kept only for its log.
         is_counted = POD_COUNT_QUOTA in conditions.get_refusal(run.recorded)
