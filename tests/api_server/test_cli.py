@@ -392,30 +392,15 @@ class TestFinalModel:
         for output in outputs("submit", "status", "follow"):
             assert "ttlSecondsAfterFinished deletes the run in 2 h" in output
 
-    def test_a_run_that_its_ttl_has_deleted_is_explained(self, gala, submitter_flags, namespace, tmp_path):
+    def test_a_run_that_its_ttl_has_deleted_leaves_an_event(self, gala, submitter_flags, namespace, tmp_path):
         namespace.create(document(runPolicy={"ttlSecondsAfterFinished": 0})).checked()
         succeed(namespace, condition("Succeeded", "True", "Completed"))
         set_status(namespace, completionTime="2020-01-01T00:00:00Z")
         with namespace.run_operator(tmp_path / "operator.log"), namespace.server.run_controllers("garbagecollector"):
             wait_until("the run is deleted", lambda: namespace.get("galaruns", "pole") is None, 120)
             wait_until("the Event", lambda: any(event["reason"] == "Expired" for event in namespace.items("events")))
-        for command in ("status", "fetch"):
-            code, _, err = gala(command, "pole")
-            assert code == 2
-            assert re.match("error: there is no run pole .*ttlSecondsAfterFinished", err)
         expected = f"error: there is no run pole in namespace {namespace.name}\n"
         assert gala("status", "pole", *submitter_flags) == (2, "", expected)
-
-    def test_the_expiry_of_an_earlier_run_is_not_given_as_the_cause(self, gala, namespace):
-        def post(name, uid, reason):
-            subject = {"kind": names.KIND, "namespace": namespace.name, "name": "pole", "uid": uid}
-            event = {"metadata": {"name": name}, "involvedObject": subject, "reason": reason, "message": "by its TTL"}
-            namespace.create({"apiVersion": "v1", "kind": "Event", **event}).checked()
-
-        post("pole.1", "first", "Expired")
-        assert gala("fetch", "pole")[2].endswith(": by its TTL\n")
-        post("pole.2", "second", "Accepted")
-        assert "TTL" not in gala("fetch", "pole")[2]
 
 
 def test_status_shows_each_device_and_why_a_gpu_is_unused(gala, namespace):

@@ -93,18 +93,6 @@ def list_sidecar_devices(worker: WorkerSettings) -> list[str]:
     return sorted({*filter(is_extended_resource, limits), *claimed})
 
 
-def describe_default_cpu(spec: RunSpec, rank: int, defaults: ResourceDefaults | None) -> str:
-    """Return how to lower the CPU request of the pod that holds `rank`, if it is a default for simulators; else ""."""
-    resolved, simulators = resolve_resources(spec, rank, defaults), _count_parallel_simulators(spec, rank)
-    if resolved == spec.worker.resources or not simulators or "cpu" not in resolved.requests:
-        return ""
-    return (
-        f"its request of {resolved.requests['cpu']} CPU is the default for {simulators} parallel simulators per"
-        " learner; if they mostly wait, as the clients of servers do, set spec.worker.resources.requests to less,"
-        f" such as {{cpu: 500m, memory: {resolved.requests.get('memory', '1Gi')}}}"
-    )
-
-
 def describe_gpu_starvation(spec: RunSpec, defaults: ResourceDefaults | None = BUILT_IN) -> str | None:
     """Return a warning if a pod with a GPU is guaranteed less CPU than `BUILT_IN` gives its learners, else None.
 

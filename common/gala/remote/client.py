@@ -27,7 +27,6 @@ import yaml
 from gala import names
 from gala.errors import (
     ClusterError,
-    GalaError,
     LoginError,
     NotFoundError,
     UnreachableError,
@@ -51,8 +50,6 @@ CLOSE_TIMEOUT_SECONDS: Final = 5.0
 """Time allowed for a port-forward's thread to exit."""
 MAX_LINE_BYTES: Final = 64 * 1024
 """Longer log lines are split."""
-EXPIRED: Final = "Expired"
-"""Reason of the Event that the operator posts when it deletes a run because of its TTL."""
 SERVICE_ACCOUNT_NAMESPACE: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
 
 
@@ -216,8 +213,7 @@ class RemoteCluster:
         """Return a GalaRun. Raises: NotFoundError if it does not exist."""
         found = self.find(name)
         if found is None:
-            missing, expiry = f"there is no run {name} in namespace {self.namespace}", self._find_expiry_message(name)
-            raise NotFoundError(f"{missing}: {expiry}" if expiry else missing)
+            raise NotFoundError(f"there is no run {name} in namespace {self.namespace}")
         return found
 
     def find(self, name: str) -> dict[str, Any] | None:
@@ -325,26 +321,6 @@ class RemoteCluster:
                 if getattr(getattr(thread, "_target", None), "__self__", None) is forward:
                     thread.join(CLOSE_TIMEOUT_SECONDS)
             forward.websocket.shutdown()
-
-    def _find_expiry_message(self, name: str) -> str:
-        """Return the message of the Event that says that the last run of this name was deleted by its TTL, or "".
-
-        Events outlive a run by about an hour. They only add an explanation, so failing to read them is not an error.
-        """
-        try:
-            response = self._request_json(
-                self._core.list_namespaced_event,
-                namespace=self.namespace,
-                field_selector=f"involvedObject.kind={names.KIND},involvedObject.name={name}",
-            )
-        except GalaError:
-            return ""
-        events = sorted(items(response, "items"), key=lambda event: text(event, "metadata", "creationTimestamp"))
-        last_uid = text(events[-1], "involvedObject", "uid") if events else ""
-        for event in events:
-            if event.get("reason") == EXPIRED and text(event, "involvedObject", "uid") == last_uid:
-                return " ".join(text(event, "message").split())
-        return ""
 
     def _resource_arguments(self) -> dict[str, Any]:
         return {

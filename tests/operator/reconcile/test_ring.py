@@ -138,17 +138,9 @@ def test_a_rank_0_that_cannot_start_is_reported_as_blocking(scene: Any) -> None:
     assert run.condition("RingFormed")["message"] == "pong-1 is not connected to pong-0."
 
 
-@pytest.mark.parametrize(
-    ("algorithm", "words"),
-    [
-        ("GALA-A2C", "Every ready learner receives from a neighbour."),
-        ("A2C", "Every learner is connected to every other."),
-        ("A3C", "pong-0 and every other learner that is ready are connected."),
-        ("IMPALA", "pong-0 and every other learner that is ready are connected."),
-    ],
-)
-def test_ring_formed_describes_the_connections(scene: Any, algorithm: str, words: str) -> None:
-    assert started(scene, algorithm).condition("RingFormed")["message"] == words
+@pytest.mark.parametrize("algorithm", ["GALA-A2C", "A2C", "A3C", "IMPALA"])
+def test_connected_learners_form_a_ring(scene: Any, algorithm: str) -> None:
+    assert started(scene, algorithm).condition("RingFormed")["reason"] == "Formed"
 
 
 def test_an_a2c_ring_is_formed_only_when_fully_connected(scene: Any) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
@@ -74,12 +74,8 @@ class PodProblem:
     """True for "back-off pulling image", which says less than the previous message; that one is kept."""
 
 
-def diagnose_startup(pod: ObservedPod, now: datetime, cpu_remedy: Callable[[], str] = str) -> PodProblem | None:
-    """Return the reason why a pod does not start; None if it only needs time.
-
-    Args:
-        cpu_remedy: returns the advice for a pod that finds no node with enough CPU, or "".
-    """
+def diagnose_startup(pod: ObservedPod, now: datetime) -> PodProblem | None:
+    """Return the reason why a pod does not start; None if it only needs time."""
     if pod.phase != "Pending":
         return None
     if pod.workload is not None and not pod.workload.is_active:
@@ -94,9 +90,7 @@ def diagnose_startup(pod: ObservedPod, now: datetime, cpu_remedy: Callable[[], s
             ", which a queueing system such as Kueue removes when there is capacity",
         )
     if pod.scheduling_problem is not None:
-        remedy = cpu_remedy() if "Insufficient cpu" in pod.scheduling_problem else ""
-        cause = f"{pod.scheduling_problem.rstrip('. ')}; {remedy}" if remedy else pod.scheduling_problem
-        return PodProblem(reason=UNSCHEDULABLE, message=f"{pod.name}: {cause}")
+        return PodProblem(reason=UNSCHEDULABLE, message=f"{pod.name}: {pod.scheduling_problem}")
     if pod.waiting_reason is not None and pod.waiting_reason in _WAITING:
         return PodProblem(
             reason=_WAITING[pod.waiting_reason],

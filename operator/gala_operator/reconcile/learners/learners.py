@@ -8,11 +8,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from functools import partial
 from typing import Final
 
 from gala.crd.status_schema import LEARNER_STATES, LearnerStatus
-from gala.placement import pods, resources
+from gala.placement import pods
 from gala_operator.observed import LearnerProgress, ObservedPod
 from gala_operator.reconcile.base import conditions, failure_policy, pod_diagnosis
 from gala_operator.reconcile.base.context import ReconcileContext
@@ -138,16 +137,10 @@ def _assess_pod(ctx: ReconcileContext, rank: int, diff: ChildrenDiff) -> Learner
     state = derive_state(pod, progress, entry, is_ready=is_ready(pod))
     why = None
     if not is_ready(pod) and state != FINISHED:
-        why = diagnose_start(ctx, rank, pod) or explain_restart(ctx, name, pod, history)
+        why = pod_diagnosis.diagnose_startup(pod, ctx.now) or explain_restart(ctx, name, pod, history)
     return LearnerAssessment(
         rank=rank, name=name, pod=pod, history=history, state=state, progress=progress, problem=why
     )
-
-
-def diagnose_start(ctx: ReconcileContext, rank: int, pod: ObservedPod) -> PodProblem | None:
-    """Return the reason why a learner's pod does not start; None if it only needs time."""
-    remedy = partial(resources.describe_default_cpu, ctx.spec, rank, ctx.settings.resource_defaults)
-    return pod_diagnosis.diagnose_startup(pod, ctx.now, remedy)
 
 
 def disable_replacement(learner: LearnerAssessment) -> LearnerAssessment:

@@ -79,7 +79,7 @@ def assess_ring(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) ->
             return _not_formed(once, lack)
     if silent is not None and not was_true:
         return _not_formed(once, describe_silence(ctx, silent))
-    return RingCondition(formed=True, reason="Formed", message=_describe_formed(ctx))
+    return RingCondition(formed=True, reason="Formed", message="Every ready learner has the connections that it needs.")
 
 
 def describe_silence(ctx: ReconcileContext, learner: LearnerAssessment) -> str:
@@ -97,18 +97,6 @@ def _describe_missing_peer(ctx: ReconcileContext, learner: LearnerAssessment, pr
         return None
     problem = "is connected to no other learner" if plan.essential_ranks else "receives from no neighbour"
     return f"{learner.name} {problem}."
-
-
-def _describe_formed(ctx: ReconcileContext) -> str:
-    plan = ctx.plan
-    if len(plan.learners) == 1:
-        return "A single learner needs no peers."
-    if not plan.essential_ranks:
-        return "Every ready learner receives from a neighbour."
-    if len(plan.essential_ranks) == 1:
-        server = ctx.learner_name(plan.essential_ranks[0])
-        return f"{server} and every other learner that is ready are connected."
-    return "Every learner is connected to every other."
 
 
 def _not_formed(once: bool, message: str) -> RingCondition:

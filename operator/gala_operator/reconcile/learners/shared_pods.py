@@ -83,7 +83,7 @@ def _assess_running(
     state = learners.derive_state(pod, learner.progress, entry, is_ready=learner.ready)
     if learner.ready:
         return replace(learner, state=state)
-    why = learners.diagnose_start(ctx, learner.rank, pod) or learners.explain_restart(
+    why = pod_diagnosis.diagnose_startup(pod, ctx.now) or learners.explain_restart(
         ctx, learner.name, None, learner.history
     )
     if why is None and is_unpolled and learners.is_ready(pod):
