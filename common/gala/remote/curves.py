@@ -13,6 +13,7 @@ from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
 from gala import names, storage
 from gala.errors import GalaError, RunError, UsageError
+from gala.formats import live_files
 from gala.processes.signals import Interrupts
 from gala.remote import fetch
 from gala.remote.client import RemoteCluster
@@ -106,7 +107,7 @@ class ClusterEvents:
             self._echo(f"{run.name} has ended ({run.state})")
             return False
         try:
-            outcome = live.download_live(self._cluster, run, folder, include=live.is_event_file)
+            outcome = live.download_live(self._cluster, run, folder, include=live_files.is_event_file)
         except UsageError as error:  # the user may not forward ports, but may be able to read the storage
             if not run.storage_uri or self._download_stored(run, folder):
                 raise

@@ -21,7 +21,7 @@ from typing import Final
 
 from humanize import naturalsize
 
-from gala import names
+from gala import names, storage
 from gala.crd.status_schema import COPIED, RESTORING, RESULT_GONE, SERVED
 from gala.display.remarks import list_remarks
 from gala.errors import ClusterError, GalaError, NotFoundError, UsageError
@@ -31,7 +31,7 @@ from gala.remote.archive import MAX_BYTES, extract_archive
 from gala.remote.availability import NO_MODEL, ModelAvailability, check_availability
 from gala.remote.client import RemoteCluster
 from gala.remote.files import copies, live, stored
-from gala.remote.files.destination import Destination, hash_file, open_destination
+from gala.remote.files.destination import Destination, open_destination
 from gala.remote.files.pod_http import READ_TIMEOUT_SECONDS as READ_TIMEOUT_SECONDS
 from gala.remote.files.pod_http import connect_to_pod
 from gala.remote.view import RunView
@@ -162,7 +162,7 @@ def _download_active(cluster: RemoteCluster, run: RunView, destination: Destinat
 
 
 def _download_stored(uri: str, destination: Destination, echo: Echo, *, is_finished: bool) -> None:
-    stored.download_results(uri, destination.content, is_finished=is_finished, echo=echo)
+    storage.download_run(uri, destination.content, checkpoints="none" if is_finished else "newest", report=echo)
     echo(f"received {_format_size(destination.content)} from {uri}")
 
 
@@ -269,7 +269,7 @@ def _verify_model(content: Path, run: RunView) -> None:
     model = content / names.FINAL_DIRECTORY / names.MODEL_FILE
     if not model.is_file():
         raise ClusterError(f"the download contains no {names.FINAL_DIRECTORY}/{names.MODEL_FILE}")
-    if expected and (found := hash_file(model)) != expected:
+    if expected and (found := model_card.hash_model(model)) != expected:
         raise ClusterError(f"the downloaded model does not match status.finalModel.sha256: got {found}")
     if damage := model_card.describe_damage(model):
         raise ClusterError(f"the downloaded model of {run.name} {damage}")

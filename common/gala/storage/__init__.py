@@ -8,7 +8,7 @@ All calls block and are thread-safe. obstore is imported by the first request.
 """
 
 from gala.storage.backend.errors import DeleteDeniedError, StorageError, StorageRefusedError, retry
-from gala.storage.backend.store import Store, StoredFile, open_store
+from gala.storage.backend.store import Store, open_store
 from gala.storage.backend.uri import is_uri, run_uri
 from gala.storage.format.claims import Claim, read_claim
 from gala.storage.format.listing import RunFiles
@@ -16,7 +16,7 @@ from gala.storage.reader.download import download_model, download_run
 from gala.storage.reader.reading import copy_for_evaluation, copy_for_loading, copy_for_report
 from gala.storage.writer.copying import copy_to_own_paths
 from gala.storage.writer.lease import Lease, LeaseTimes, acquire
-from gala.storage.writer.mirror import Mirror, MirrorIntervals, MirrorStatus
+from gala.storage.writer.mirror import Mirror, MirrorIntervals
 from gala.storage.writer.restoring import restore
 
 __all__ = [
@@ -26,12 +26,10 @@ __all__ = [
     "LeaseTimes",
     "Mirror",
     "MirrorIntervals",
-    "MirrorStatus",
     "RunFiles",
     "StorageError",
     "StorageRefusedError",
     "Store",
-    "StoredFile",
     "acquire",
     "copy_for_evaluation",
     "copy_for_loading",

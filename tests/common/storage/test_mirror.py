@@ -204,7 +204,7 @@ def test_without_deletions_everything_is_stored_and_the_next_writer_need_not_wai
             write_checkpoint(folder / "learner-0", steps)
             (folder / "final/card.json").write_text(str(steps))
             assert mirror.flush()
-        assert mirror.status().document() == {"healthy": True, "message": "", "pendingBytes": 0}
+        assert mirror.status().to_json() == {"healthy": True, "message": "", "pendingBytes": 0}
     assert sum("checkpoints" in path for path in denied) == len(warnings) == 1
     assert "cannot be deleted" in warnings[0]
     assert (stored_steps(lease.store), lease.store.read("final/card.json")) == ([3, 2, 1], b"3")
@@ -259,7 +259,7 @@ def test_an_outage_shows_in_the_status_and_is_made_up_for(s3, folder):
 
         s3.start()
         assert mirror.flush()
-        assert mirror.status().document() == {"healthy": True, "message": "", "pendingBytes": 0}
+        assert mirror.status().to_json() == {"healthy": True, "message": "", "pendingBytes": 0}
         assert stored_steps(lease.store) == [4, 3]
 
 

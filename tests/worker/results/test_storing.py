@@ -186,7 +186,7 @@ def test_a_learner_that_has_gone_is_read_from_the_storage_and_one_that_is_refuse
     results = PipelineStatus(run.plan)
     assert pipeline.make_result(run.directory, run.plan, results, QUICK)
     assert results.status()["card"]["averaged"] == [0, 1, 2]
-    best = storage.download_model(run.store.uri, run.directory / "stored", best=True)
+    best = storage.download_model(f"{run.store.uri}/best", run.directory / "stored")
     assert model_file.load_model(best).record["rank"] == 2
     assert run.store.size("report.html") is None
     assert "without a report: RunError: its process ended with exit code" in caplog.text

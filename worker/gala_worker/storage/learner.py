@@ -200,11 +200,8 @@ class LearnerStorage:
 
     def status(self) -> dict[str, Any]:
         """Return the `worker_status.STORAGE` of /status. Thread-safe."""
-        if self._mirror is None:
-            status = worker_status.StorageStatus(not self._outage, self._outage).to_json()
-        else:
-            status = self._mirror.status().document()
-        return {**status, FLUSHED: self._is_flushed}
+        status = self._mirror.status() if self._mirror else worker_status.StorageStatus(not self._outage, self._outage)
+        return {**status.to_json(), FLUSHED: self._is_flushed}
 
     def close(self) -> None:
         """Stop uploading and leave the lease."""

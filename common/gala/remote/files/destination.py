@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import itertools
 import json
 import os
@@ -15,6 +14,7 @@ from typing import Final
 
 from gala import names
 from gala.errors import RunError, UsageError, translate_read_errors
+from gala.formats.model_card import hash_model
 from gala.run_folder.rundir import CHECKSUMS_FILE, RunDirectory, RunRecord
 from gala.run_folder.summaries import format_path
 from gala.storage.format import layout
@@ -79,7 +79,7 @@ class Destination:
         """
         for name in (*_REWRITTEN, names.LOCK_FILE):
             (self.content / name).unlink(missing_ok=True)
-        checksums = {path: hash_file(self.content / path) for path in _list_files(self.content)}
+        checksums = {path: hash_model(self.content / path) for path in _list_files(self.content)}
         renamed: dict[str, str] = {}
         if self._holds_same_run():
             earlier = mapping(json_file(self.directory.path / CHECKSUMS_FILE), "files")
@@ -125,7 +125,7 @@ class Destination:
                 continue
             if target.exists():
                 # A folder that was fetched before checksums were recorded has no way to tell.
-                if source.is_file() and (not fetched or hash_file(source) in (fetched.get(path), hash_file(target))):
+                if source.is_file() and (not fetched or hash_model(source) in (fetched.get(path), hash_model(target))):
                     continue
                 names_free = (f"{path}.local{number or ''}" for number in itertools.count())
                 renamed[path] = next(name for name in names_free if not os.path.lexists(old / name))
@@ -166,12 +166,6 @@ def open_destination(path: Path, uid: str, *, force: bool) -> Iterator[Destinati
             if is_new and directory.is_empty():
                 directory.remove()
         directory.release()
-
-
-def hash_file(path: Path) -> str:
-    """Return a file's SHA-256 in hexadecimal."""
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def _list_files(folder: Path, *, with_folders: bool = False) -> Iterator[str]:

@@ -46,11 +46,6 @@ class LiveDownload:
         return [f"nothing from learner {', '.join(affected)}: {reason}" for reason, affected in ranks.items()]
 
 
-def is_event_file(path: str) -> bool:
-    """Return whether a path in a run's or a learner's folder is a TensorBoard event file."""
-    return Path(path).parent.name == names.TENSORBOARD_DIRECTORY
-
-
 def require_document(run: RunView) -> GalaRun:
     """Return the run's parsed document. Raises: UsageError if this version of GALA cannot parse it."""
     document = run.parse_document()
@@ -103,13 +98,13 @@ def _download_learner(
         with tempfile.TemporaryDirectory(prefix=".", dir=folder) as scratch:
             parts = {path: Path(scratch, str(number)) for number, path in enumerate(entries)}
             for path, part in parts.items():
-                has_start = is_event_file(path) and (learner / path).exists()
+                has_start = live_files.is_event_file(path) and (learner / path).exists()
                 with part.open("wb") as file:
                     download_file(connection, entries[path], (learner / path).stat().st_size if has_start else 0, file)
             for path, part in parts.items():
                 target = frozen_files.locate(learner, path)
                 target.parent.mkdir(parents=True, exist_ok=True)
-                with part.open("rb") as new, target.open("ab" if is_event_file(path) else "wb") as file:
+                with part.open("rb") as new, target.open("ab" if live_files.is_event_file(path) else "wb") as file:
                     shutil.copyfileobj(new, file)
     except (ConnectionError, TimeoutError):
         raise  # the port-forward explains these

@@ -15,14 +15,6 @@ READ_TIMEOUT_SECONDS: Final = 60.0
 """A download fails if the pod sends nothing for this long."""
 
 
-class PodResponseError(ClusterError):
-    """A pod has answered with an HTTP error."""
-
-    def __init__(self, message: str, status: int = 0) -> None:
-        super().__init__(message)
-        self.status = status
-
-
 class PodConnection:
     """One connection to a pod's HTTP server, for consecutive requests. `connect_to_pod` opens it."""
 
@@ -47,8 +39,7 @@ class PodConnection:
         try:
             return http_client.get_blocking(self._connection, target, write, max_bytes=max_bytes)
         except http_client.StatusError as error:
-            message = f"pod {self.pod} refused the download ({error.status}): {error.text}"
-            raise PodResponseError(message, error.status) from error
+            raise ClusterError(f"pod {self.pod} refused the download ({error.status}): {error.text}") from error
         except http_client.ResponseError as error:
             raise ClusterError(f"the download from pod {self.pod} failed: {error}") from error
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -99,8 +98,3 @@ def download_logs(run: RunView, folder: Path, rank: int | None) -> dict[int, Pat
         }
     except GalaError as error:
         raise explain_failure(run, error) from error
-
-
-def download_results(uri: str, folder: Path, *, is_finished: bool, echo: Callable[[str], None]) -> None:
-    """Download the run at `uri` into `folder`, with its newest checkpoints if it is unfinished. Raises: GalaError."""
-    storage.download_run(uri, folder, checkpoints="none" if is_finished else "newest", report=echo)

@@ -82,21 +82,19 @@ def download_run(
     return copied
 
 
-def download_model(uri: str, folder: Path, *, best: bool = False) -> Path:
+def download_model(uri: str, folder: Path) -> Path:
     """Copy one model file into `folder`, with the frozen weights that it leaves out, and return its path.
 
     Args:
-        uri: a model file, a folder that has one, or a run.
-        best: of a run, take the best model instead of the final one.
+        uri: a model file, a folder that has one, or a run, for its final model.
 
     Raises:
         CheckpointError: the model is truncated, or is not the one that its card describes.
         StorageError; StorageRefusedError, also if there is no model at `uri`; OSError.
     """
     uri = open_store(uri).uri
-    kind = names.BEST_DIRECTORY if best else names.FINAL_DIRECTORY
     target = folder / names.MODEL_FILE
-    models = [f"{uri}/{kind}/{names.MODEL_FILE}", f"{uri}/{names.MODEL_FILE}"]
+    models = [f"{uri}/{layout.FINAL_MODEL}", f"{uri}/{names.MODEL_FILE}"]
     for model in [uri] if uri.endswith(".safetensors") else models:
         if _download_model_file(model, target):
             card = None
@@ -110,7 +108,7 @@ def download_model(uri: str, folder: Path, *, best: bool = False) -> Path:
                     open_store(in_run[1]).download(path, folder / path)
             return target
     raise StorageRefusedError(
-        f"there is no model at {uri}; give a model file, or a finished run, which has {kind}/{names.MODEL_FILE}"
+        f"there is no model at {uri}; give a model file, or a finished run, which has {layout.FINAL_MODEL}"
     )
 
 

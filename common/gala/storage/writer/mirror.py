@@ -14,13 +14,14 @@ import stat
 import threading
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Any, NamedTuple
+from typing import IO, NamedTuple
 
 from gala import names
 from gala.errors import GalaError, SupersededError, describe_exception
 from gala.formats import diagnostics, frozen_files, replay_files
+from gala.formats.worker_status import StorageStatus
 from gala.storage.backend.errors import MAX_BACKOFF_SECONDS, backoff_seconds
 from gala.storage.format import layout
 from gala.storage.writer.copying import copy_to_own_paths
@@ -41,21 +42,6 @@ class MirrorIntervals:
     """The longest pause after a failure."""
     deleting: float = 300.0
     """The pause of deletions after one has failed."""
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
-class MirrorStatus:
-    """The outcome of the latest pass."""
-
-    healthy: bool = True
-    message: str = ""
-    """The error, if the pass failed."""
-    pending_bytes: int = 0
-    """Local bytes that are not stored yet."""
-
-    def document(self) -> dict[str, Any]:
-        """Return the `storage` entry of a worker's /status."""
-        return {"healthy": self.healthy, "message": self.message, "pendingBytes": self.pending_bytes}
 
 
 class _Version(NamedTuple):
@@ -107,7 +93,7 @@ class Mirror:
         self._run_dir = folder.parent if self._prefix else folder
         self._include = include or (lambda _: True)
         self._intervals = intervals or MirrorIntervals()
-        self._status = MirrorStatus()
+        self._status = StorageStatus(healthy=True)
         self._thread = threading.Thread(target=self._work, name="storage-mirror", daemon=True)
         # The thread's own state, by paths in the store.
         self._writer: FileWriter | None = None
@@ -132,7 +118,8 @@ class Mirror:
             if self._thread.ident is None:
                 self._thread.start()
 
-    def status(self) -> MirrorStatus:
+    def status(self) -> StorageStatus:
+        """Return the outcome of the latest pass."""
         return self._status
 
     def wake(self) -> None:
@@ -191,7 +178,7 @@ class Mirror:
                 is_whole = self._synchronise(is_flush=request > self._flushes_done, with_copies=with_copies)
             except Exception as error:  # whatever it is, the status must show it and the next pass may succeed
                 message = str(error) if isinstance(error, GalaError) else describe_exception(error)
-                self._status = replace(self._status, healthy=False, message=message)
+                self._status = self._status._replace(healthy=False, message=message)
                 if isinstance(error, SupersededError):
                     with self._changed:
                         self._lost = error
@@ -201,7 +188,7 @@ class Mirror:
                 self._writer = None  # a request that failed may still have taken effect
                 seconds = backoff_seconds(failures, self._intervals.backoff)
             else:
-                self._status = replace(self._status, healthy=True, message="")
+                self._status = self._status._replace(healthy=True, message="")
                 failures, seconds = 0, self._intervals.scan if is_whole else 0.0
             with self._changed:
                 if not failures and is_whole:
@@ -275,7 +262,7 @@ class Mirror:
             for path, version in local.items()
             if self._uploaded.get(path) != version and layout.checkpoint_of(path) in (None, *kept)
         )
-        self._status = replace(self._status, pending_bytes=pending)
+        self._status = self._status._replace(pending_bytes=pending)
 
     def _extend(self, writer: FileWriter, path: str) -> None:
         try:
