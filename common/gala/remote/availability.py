@@ -62,16 +62,9 @@ def read_availability(run: RunView) -> ModelAvailability:
         return ModelAvailability(reason=RESULT_GONE, cause="the run was deleted")
     if archive := mapping(run.final_model, "archive"):
         return ModelAvailability(reason=ResultArchive.read(archive).reason)
-    condition = run.condition("ModelAvailable")
-    if text(condition, "status") == "False":
-        reason = text(condition, "reason")
-        cause = " ".join(text(condition, "message").split()).removesuffix(".")
-        return ModelAvailability(reason=reason, cause=cause or reason)
-    if text(run.spec, "runPolicy", "cleanPodPolicy") == "All":
-        cause = "spec.runPolicy.cleanPodPolicy is All, which deletes the pod that serves it"
-        if _has_volume(run):
-            return ModelAvailability(reason=ON_VOLUME_ONLY, cause=f"{cause}; it is on the run's volume")
-        return ModelAvailability(reason=RESULT_GONE, cause=f"{cause}, and it is on no claim")
+    if (condition := run.recorded.condition("ModelAvailable")).is_false:
+        cause = " ".join(condition.message.split()).removesuffix(".")
+        return ModelAvailability(reason=condition.reason, cause=cause or condition.reason)
     pod = text(run.final_model, "location").removeprefix("pod/")
     port = count(run.final_model, "port") or names.PORT_HTTP
     return ModelAvailability(reason=SERVED, pod=pod or names.results_name(run.name), port=port)
@@ -97,7 +90,7 @@ def check_availability(cluster: RemoteCluster, run: RunView) -> ModelAvailabilit
     if latest.uid == run.uid and read_availability(latest) != reported:
         return check_availability(cluster, latest)
     cause = f"pod {reported.pod}, which served it, is no longer running"
-    if _has_volume(run):
+    if text(run.final_model, "claimName"):  # not the spec's volume, which may be added after the end
         return ModelAvailability(reason=RESTORING, cause=f"{cause}; the operator serves it again from the run's volume")
     return ModelAvailability(reason=RESULT_GONE, cause=f"{cause}, and the model is on no claim")
 
@@ -116,10 +109,3 @@ def describe_deadline(run: RunView, now: datetime) -> str:
     remaining = (end + timedelta(seconds=max(ttl, MIN_TTL_SECONDS)) - now).total_seconds()
     when = f"in {format_duration(remaining)}" if remaining >= 1 else "at any moment"
     return f" (spec.runPolicy.ttlSecondsAfterFinished deletes the run {when})"
-
-
-def _has_volume(run: RunView) -> bool:
-    """Return whether the model is on a volume. The status decides: the spec's volume may be added after the end."""
-    if run.condition("ModelAvailable"):
-        return bool(text(run.final_model, "claimName"))
-    return bool(mapping(run.spec, "checkpoint", "volume"))

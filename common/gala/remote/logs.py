@@ -332,7 +332,7 @@ def _is_unused_rank(run: RunView, rank: str | None) -> bool:
     """Return whether RANK is a free place in the run's last shared pod."""
     if rank is None or rank == RESULTS or run.pod_capacity == 1:
         return False
-    reported = {count(learner, "rank") for learner in run.learner_statuses}
+    reported = run.recorded.learners_by_rank()
     return int(rank) >= (count(run.spec, "learners") or MAX_LEARNERS) and int(rank) not in reported
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import tenacity
 
-from gala import names, spec, storage
+from gala import spec, storage
 from gala.code.bundle import PackedBundle
 from gala.errors import ForbiddenError, GalaError, Problem, RunError, SpecError, UnreachableError, UsageError
 from gala.placement import memory
@@ -355,10 +355,10 @@ def _check_update(cluster: RemoteCluster, run: RunView, body: Mapping[str, Any])
 
     Raises: SpecError.
     """
-    old = _parse_stored(run)
+    old = run.parse_document()
     if old is None or run.refusal:  # the stored spec is not the one in force, so this update may be its correction
         return
-    new = _parse_stored(RunView.from_document(cluster.apply(body, dry_run=True)))
+    new = RunView.from_document(cluster.apply(body, dry_run=True)).parse_document()
     if new is None:
         return
     other_name = spec.add_name_suffix(run.name, "2")
@@ -383,15 +383,6 @@ def _check_update(cluster: RemoteCluster, run: RunView, body: Mapping[str, Any])
             problems.append(Problem(path="spec.code", message=message, remedy=remedy))
     if problems:
         raise SpecError(problems)
-
-
-def _parse_stored(run: RunView) -> spec.GalaRun | None:
-    """Parse a stored run's spec; return None if this version of GALA cannot."""
-    document = {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": run.name}, "spec": run.spec}
-    try:
-        return spec.parse(document, unknown="ignore")
-    except SpecError:
-        return None
 
 
 def _has_learner_pods(cluster: RemoteCluster, run: RunView) -> bool:

@@ -35,7 +35,7 @@ from gala.run_folder.summaries import describe_judgement, format_info
 from gala.spec import GalaRun, parse
 from gala.spec.defaults import choose_algorithm
 from gala.support.safe_json import count as integer
-from gala.support.safe_json import iso_time, items, mapping, number, text
+from gala.support.safe_json import iso_time, mapping, number, text
 
 HINT: Final = "Ctrl-C stops watching; the run continues"
 FIND_OPERATOR: Final = "kubectl get pods -A -l app.kubernetes.io/name=gala-operator"
@@ -217,20 +217,6 @@ class RunView:
     def missing_score(self) -> str:
         """The reason why the final model has no score; empty if it has one or there is no model."""
         return _text(self.final_model, "evaluationError")
-
-    @property
-    def learner_statuses(self) -> list[Mapping[str, Any]]:
-        """The learners' statuses, sorted by rank."""
-        return sorted(items(self.status, "learnerStatuses"), key=lambda learner: number(learner, "rank") or 0)
-
-    @property
-    def conditions(self) -> list[Mapping[str, Any]]:
-        """The status conditions, in the operator's order."""
-        return items(self.status, "conditions")
-
-    def condition(self, kind: str) -> Mapping[str, Any]:
-        """Return the condition of this type, or an empty mapping."""
-        return next((condition for condition in self.conditions if condition.get("type") == kind), {})
 
     def parse_document(self) -> GalaRun | None:
         """Return the run with the operator's default storage filled in; None if this GALA cannot parse it."""

@@ -212,7 +212,7 @@ class _Watcher:
         for kind, warning in warnings.items():
             if kind not in self._warned:
                 self._display.log(f"warning: {warning}")
-        if "StorageAvailable" in self._warned and text(run.condition("StorageAvailable"), "status") == "True":
+        if "StorageAvailable" in self._warned and run.recorded.condition("StorageAvailable").is_true:
             self._display.log("the storage is available again")
         if OLD_FIGURES in self._warned and OLD_FIGURES not in warnings:
             self._display.log("the figures are current again")
