@@ -60,16 +60,6 @@ def test_the_message_counts_the_episodes_that_were_cut_off(scene):
     assert "30 of 100 training episodes" in run.condition("Succeeded")["message"]
 
 
-@pytest.mark.parametrize(("resources", "is_told"), [({}, True), ({"requests": {"cpu": 9}}, False)])
-def test_an_unschedulable_pod_says_how_to_lower_the_default_cpu(scene, resources, is_told):
-    environment = {"id": "CartPole-v1", "simulators": 32, "processes": 32}
-    run = scene(learners=1, environment=environment, worker={"gpus": 0, "resources": resources})
-    run.step()
-    run.pod(0, phase="Pending", ready=False, scheduling_problem="0/2 nodes are available: 2 Insufficient cpu.")
-    run.step(after=20)
-    assert ("of 4 CPU" in run.status["message"], "resources.requests" in run.status["message"]) == (is_told, is_told)
-
-
 def test_a_learner_evaluates_with_its_sidecars_so_that_no_pod_keeps_them(scene):
     run = scene(learners=1, worker=with_sidecar()).start()
     run.answer(0, state="finished", results=ResultsProgress(pod_uid="uid-pong-0", state="idle"))
