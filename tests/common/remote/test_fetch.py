@@ -303,7 +303,7 @@ def test_results_are_reported_as_gone_only_if_they_cannot_come_back(
     """With a volume, the operator serves the results again after a while."""
     monkeypatch.setattr(fetch, "RESTORE_SECONDS", 0.0)
     status = cluster.status("Succeeded", finalModel={"meanReturn": 1.0})
-    cluster.add_run("pole", SPEC, status)
+    cluster.add_run("pole", SPEC, status | {"finalModel": {"meanReturn": 1.0, "claimName": "pole-results"}})
     code, _, err = gala("fetch", "pole")
     assert code == 2
     assert "lost" not in err

@@ -300,8 +300,9 @@ def _find_suspension_loss(ctx: ReconcileContext) -> SuspensionLoss | None:
         return "CheckpointsNotStored" if storage.describe_outage(before) and not has_volume else None
     suspended = before.condition("Suspended")
     if suspended.reason in ("Stopping", "Suspended"):
-        # It is kept, since a volume added later does not restore the checkpoints.
-        is_gone = before.suspension_loss == "CheckpointsDeleted"
+        # It is kept, since a volume added later does not restore the checkpoints. An operator from before
+        # `suspensionLoss` left only this phrase, which is therefore spelt out here.
+        is_gone = before.suspension_loss == "CheckpointsDeleted" or "went with its pods" in suspended.message
     else:  # all pods still exist
         holders = [ctx.pod_of(rank) for rank in ctx.plan.stateful_ranks]
         is_gone = any(holders) and all(pod is None or pod.temporary_output for pod in holders)
