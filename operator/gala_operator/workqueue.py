@@ -203,7 +203,8 @@ class WorkQueue(Generic[K]):
         if key in self._deferred:
             return await self._deferred.pop(key)[1]()
         outcome = await handle(key)
-        return await outcome() if callable(outcome) and not self._ready[_Urgency.URGENT] else outcome
+        must_wait = self._ready[_Urgency.URGENT] or self._deferred
+        return await outcome() if callable(outcome) and not must_wait else outcome
 
     def _defer(self, key: K, deferred: DeferredWork) -> None:
         self._deferred[key] = asyncio.get_running_loop().time(), deferred
