@@ -134,9 +134,7 @@ class Cache:
 
     def observed(self, key: Key) -> Observed:
         """Return a snapshot of everything that belongs to the run."""
-        objects = self._objects.get(key)
-        if objects is None:
-            return Observed()
+        objects = self._peek(key)
         return Observed(
             pods=self.pods(key),
             children=tuple(member for member in objects.members.values() if isinstance(member, ObservedChild)),
@@ -150,14 +148,11 @@ class Cache:
 
     def pods(self, key: Key) -> tuple[ObservedPod, ...]:
         """Return the pods that carry the run's label."""
-        objects = self._objects.get(key)
-        members = objects.members.values() if objects is not None else ()
-        return tuple(member for member in members if isinstance(member, ObservedPod))
+        return tuple(member for member in self._peek(key).members.values() if isinstance(member, ObservedPod))
 
     def has_child(self, key: Key, kind: str, name: str) -> bool:
         """Return whether that child is in the cache."""
-        objects = self._objects.get(key)
-        return objects is not None and (kind, name) in objects.members
+        return (kind, name) in self._peek(key).members
 
     def runs(self) -> Iterator[tuple[Key, RunObject]]:
         """Iterate over all GalaRuns."""
@@ -201,7 +196,7 @@ class Cache:
 
     def silences(self, key: Key) -> Mapping[int, Silence]:
         """Return a copy of `Observed.silences`."""
-        return dict(self._objects[key].silences) if key in self._objects else {}
+        return dict(self._peek(key).silences)
 
     def put_results(self, key: Key, results: ResultsProgress) -> None:
         """Store the results pod's response."""
@@ -235,19 +230,19 @@ class Cache:
 
     def silent_pods(self, key: Key) -> frozenset[str]:
         """Return `Observed.silent_pods`."""
-        misses = self._objects[key].misses if key in self._objects else {}
-        return frozenset(uid for uid, missed in misses.items() if missed >= SILENT_POLLS)
+        return frozenset(uid for uid, missed in self._peek(key).misses.items() if missed >= SILENT_POLLS)
 
     def supervisor(self, key: Key, pod: ObservedPod) -> SupervisorReport | None:
         """Return the last response of this pod's supervisor, if there is one."""
-        objects = self._objects.get(key)
-        report = objects.supervisors.get(pod.name) if objects is not None else None
+        report = self._peek(key).supervisors.get(pod.name)
         return report if report is not None and report.pod_uid == pod.uid else None
 
     def progress(self, key: Key) -> Mapping[int, LearnerProgress]:
         """Return the learners' last responses by rank."""
-        objects = self._objects.get(key)
-        return objects.progress if objects is not None else {}
+        return self._peek(key).progress
+
+    def _peek(self, key: Key) -> _RunObjects:
+        return self._objects.get(key) or _RunObjects()
 
     def _get_objects(self, key: Key) -> _RunObjects:
         return self._objects.setdefault(key, _RunObjects())

@@ -117,7 +117,9 @@ def test_a_refusal_from_before_the_end_is_cleared(scene: Any, reason: str) -> No
     run = scene().start().end()
     table = Conditions(run.status, generation=run.run.generation, now=run.now)
     table.set("PodsReady", False, reason, "exceeded quota")
-    run.run = dataclasses.replace(run.run, status={**run.status, "conditions": table.to_status()})
+    run.run = dataclasses.replace(
+        run.run, status={**run.status, "conditions": [each.to_json() for each in table.to_list()]}
+    )
     run.step(after=5)
     assert run.condition("PodsReady")["reason"] == "Ended"
 

@@ -51,10 +51,6 @@ class Conditions:
         present = {"observed_generation": self._generation}
         return [self._by_type[type_].model_copy(update=present) for type_ in CONDITIONS if type_ in self._by_type]
 
-    def to_status(self) -> list[dict[str, Any]]:
-        """Return `to_list` as JSON."""
-        return [condition.to_json() for condition in self.to_list()]
-
     def _summarise(self) -> None:
         """Set the two conditions that kstatus reads, for Flux and Helm. By its convention they are true or absent."""
         stalled = self._find(("Failed", "True"), ("Accepted", "False"))

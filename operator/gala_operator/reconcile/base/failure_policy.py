@@ -7,7 +7,6 @@ of each learner's process, and a failure of the whole pod counts once for each o
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
@@ -84,9 +83,8 @@ class FailureHistory:
     last: PodFailure | None = None
 
     @classmethod
-    def from_status(cls, entry: LearnerStatus | ResultsStatus | Mapping[str, Any]) -> FailureHistory:
+    def from_status(cls, record: LearnerStatus | ResultsStatus) -> FailureHistory:
         """Read `failures` and `lastFailure`. Missing or malformed fields mean no failure."""
-        record = entry if isinstance(entry, (LearnerStatus, ResultsStatus)) else ResultsStatus.read(entry)
         return cls(failures=record.failures, last=PodFailure.from_status(record.last_failure))
 
     def to_status(self) -> dict[str, Any]:
