@@ -71,6 +71,7 @@ def wait_event(namespace, reason):
 def test_a_gpu_run_in_a_queue_reports_its_unused_gpu_and_an_eviction(api_namespace, learner):
     ip, answer = learner
     create_run(api_namespace, labels=KUEUE | {"app": "a"}, worker={"gpus": 1}, runPolicy={"backoffLimit": 0})
+    answer["uid"] = api_namespace.get("galaruns", "pole")["metadata"]["uid"]
     pod = api_namespace.start_pod("pole-0", ip=ip)
     assert KUEUE.items() <= pod["metadata"]["labels"].items()
     assert "app" not in pod["metadata"]["labels"]
