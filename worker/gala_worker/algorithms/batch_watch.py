@@ -16,7 +16,7 @@ from gala_worker.algorithms.updates.credit import are_rewards_rare
 from gala_worker.environments.base import Flags
 
 MOST_STEPS, MOST_INPUTS = 1024, 512
-"""`is_reward_hidden` compares this many steps, and only those with at most this many numbers: no images."""
+"""`is_reward_hidden` compares this many steps, by at most this many evenly spaced numbers of an observation."""
 COMPARED_EVERY: Final = 16
 """It compares the steps of this many judgements, and then of one in this many, since it takes some milliseconds."""
 HIDDEN_RATIO: Final = 100.0
@@ -31,9 +31,9 @@ def is_reward_hidden(steps: Tensor, rewards: Tensor) -> bool:
 
         (the difference of their rewards) ^ 2 > HIDDEN_RATIO x (d + the mean of all d)
     """
-    steps, rewards = (
-        (it - it.mean(0)) / (it.std(0, correction=0) + 1e-12) for it in (steps.double(), rewards.double())
-    )
+    known = (it.double().where(it.isfinite(), torch.nan) for it in (steps, rewards))
+    centred = ((it - it.nanmean(0)).nan_to_num() for it in known)  # a missing reading counts as the mean
+    steps, rewards = (it / (it.std(0, correction=0) + 1e-12) for it in centred)
     distances, nearest = torch.cdist(steps, steps).fill_diagonal_(torch.inf).min(1)
     squares = distances.square() / steps.shape[1]
     return bool(((rewards - rewards[nearest]).square() > HIDDEN_RATIO * (squares + squares.mean() + 1e-6)).any())
@@ -66,8 +66,8 @@ class BatchWatch:
         longest *= bool(self._lengths) or longest == self._horizon
         if self._rewards is not None and (self._judged < COMPARED_EVERY or self._judged % COMPARED_EVERY == 0):
             parts = [torch.as_tensor(each).reshape(valid.size, -1) for each in shown]
-            if 0 < sum(part.shape[1] for part in parts) <= MOST_INPUTS:
-                self._steps.append(torch.cat([part.cpu().float() for part in parts], 1)[valid.ravel()])
+            parts = [part[:, :: 1 + part.shape[1] // MOST_INPUTS].cpu().float() for part in parts]
+            self._steps.append(torch.cat(parts, 1)[valid.ravel()])
         is_dense = self._judge(rewards[valid])
         if (seen := Seen(is_dense, longest, self._lengths == {longest})) != self.seen:
             self.seen = seen
