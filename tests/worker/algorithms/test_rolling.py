@@ -217,6 +217,13 @@ def test_the_scheduled_rate_is_scaled_and_follows_the_number_of_learners():
     assert rates == pytest.approx([0.5e-5 * factor for factor in (4, 4, 2, 2, 4, 8)])
 
 
+@pytest.mark.parametrize(("schedule", "share"), [("constant", 1.0), ("linear", 0.1), ("settling", 0.2)])
+def test_the_rate_falls_during_an_update_in_which_the_others_near_the_end(schedule, share):
+    learner = Roller(learning_rate=1e-5, learning_rate_schedule=schedule)
+    learner.find_progress = lambda update_steps: 0.9
+    assert learner.roll(4, progress=0.0).learning_rate == pytest.approx(4e-5 * share)
+
+
 def test_a_rate_that_is_high_already_returns_to_the_users():
     learner = Roller(learning_rate=0.03, clip_range=0.02)
     assert [learner.roll(8).learning_rate for _ in range(5)] == pytest.approx([0.24, 0.12, 0.06, 0.03, 0.03])

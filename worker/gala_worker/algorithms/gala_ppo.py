@@ -222,7 +222,7 @@ class RollingUpdate:
         """
         tally, size = self._tally, self._size
         ring.add_steps(steps, size, self._nominal)
-        if self._hyper.learning_rate_schedule == "linear":  # a slow learner's update may last for much of the run
+        if self._hyper.learning_rate_schedule in ("linear", "settling"):  # a slow learner's update may last long
             latest = scheduled_learning_rate(self._hyper, ring.find_progress(size)) * self._factor
             self._ppo.learning_rate = min(self._ppo.learning_rate, latest)
         tally.rows += rows

@@ -119,6 +119,11 @@ def test_the_final_policy_acts_near_a_limit_with_default_settings():
     assert train(make_spec("Cliff", 1000, rewardRange={"min": -10, "max": 1}), tasks.Cliff())[0] > 0.375
 
 
+def test_a_run_of_a_single_update_settles_too():
+    spec = make_spec("Cliff", 1000, {"simulators": 128}, rewardRange={"min": -10, "max": 1})
+    assert train(spec, tasks.Cliff())[0] > 0.3
+
+
 def test_a_lower_target_entropy_lets_the_policy_act_near_a_limit():
     assert train(make_spec("Limit", 3000, targetEntropy=-3), tasks.Limit())[0] > 8.5
 

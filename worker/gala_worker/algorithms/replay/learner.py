@@ -38,6 +38,8 @@ MAX_RATE_FACTOR: Final = 2.0
 """The largest correction for the share of the gradient steps that mixing undoes; see `Ring.retention`."""
 MAX_DROPPED_SHARE: Final = 0.1
 """A learner gives a notice if it has dropped more of its gradient steps."""
+SCHEDULE_STEPS: Final = 128
+"""The steps of an update that share its first learning rate."""
 CHECK_SECONDS: Final = 10.0
 """Interval at which it looks, so that a short hold-up passes."""
 
@@ -97,15 +99,14 @@ class ReplayLearner(GossipAlgorithm):
     def learn(self, counters: Counters, *, measure: bool) -> ReplayUpdate:
         """Collect `rolloutLength` steps for each simulator, and learn and exchange meanwhile. It ends with the run."""
         ring, experience, trainable = self.ring, self.experience, self.setup.flat.trainable
-        progress, warm_up = self.fraction_done(counters), self.pace.first_steps / self.plan.spec.total_steps
-        if self._hyper.learning_rate_schedule == "settling" and warm_up < 1:  # a short run is mostly its warm-up
-            progress = (progress - warm_up) / (1 - warm_up)
-        self._learning_rate = scheduled_learning_rate(self._hyper, progress)
+        self._schedule_rate(counters)
         self._rate_factor = min(MAX_RATE_FACTOR, 1 / min(1.0, max(ring.retention, 0.01)))
         self._norms, before = [], trainable.clone() if measure else None
         size, made, kept = self._hyper.rollout_length * self._acting.num_rows, 0, 0
 
         for arrival in self._reader.read_rollout(size, when_idle=self._take_turn):
+            if made >= SCHEDULE_STEPS:  # an update of many simulators may be much of the run
+                self._schedule_rate(counters)
             ring.add_steps(arrival.made, size)
             experience.add(arrival)
             made, kept = made + arrival.made, kept + arrival.steps.size
@@ -125,6 +126,12 @@ class ReplayLearner(GossipAlgorithm):
         is_skipped = 2 * kept < made or 2 * sum(map(math.isfinite, self._norms)) < len(self._norms)
         norm = None if before is None else float(torch.dist(trainable, before))
         return ReplayUpdate(self._describe(), norm, is_skipped)
+
+    def _schedule_rate(self, counters: Counters) -> None:
+        progress, warm_up = self.fraction_done(counters), self.pace.first_steps / self.plan.spec.total_steps
+        if self._hyper.learning_rate_schedule == "settling" and warm_up < 1:  # a short run is mostly its warm-up
+            progress = (progress - warm_up) / (1 - warm_up)
+        self._learning_rate = scheduled_learning_rate(self._hyper, progress)
 
     def _take_turn(self) -> None:
         """Make the gradient steps that the run's steps have earned, or as many as the simulators may wait for."""
