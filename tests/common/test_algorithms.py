@@ -110,9 +110,8 @@ NAMES_SAC = {
     "common/gala/algorithms.py": {"GALA_SAC", "GALA-SAC", "SAC"},  # the table
     "common/gala/spec/defaults.py": {"GALA_SAC"},  # the choice for a task that needs a replay buffer
     "common/gala/spec/run.py": {"GALA-SAC"},  # the values of spec.algorithm
-    "common/gala/spec/checks/unused.py": {"SAC"},  # the hyperparameters of the update rule
     "common/gala/spec/parsing/stable_baselines3.py": {"SAC"},  # that library's class
-    "worker/gala_worker/algorithms/gala.py": {"SAC"},  # creates the update rule's learner
+    "worker/gala_worker/training/algorithm_factory.py": {"SAC"},  # creates the update rule's learner
     "worker/gala_worker/gpu_check/cases.py": {"GALA-SAC"},  # a run's spec
 }
 
