@@ -73,6 +73,7 @@ def test_cores_are_advised_only_for_simulators_that_can_use_them(algorithm, envi
     found = find_bottleneck(learners, spec).advice
     assert advice in found
     assert ("CPU cores" in found) == (advice == "CPU cores")
+    assert ("in a new run" in found) == advice.startswith("environment."), "a resume refuses these fields"
 
 
 @pytest.mark.parametrize(
@@ -99,8 +100,9 @@ def test_gala_run_names_the_bottleneck_once_after_a_time_of_training(tmp_path):
     )
     starting = LearnerRow(rank=0, state="starting")
     training = LearnerRow(rank=0, state="training", time_shares=TimeShares(0.9, 0.1, 0, 0))
+    in_first_update = LearnerRow(rank=0, state="training")
     with closing(RunMonitor(RunDirectory(tmp_path), SimpleNamespace(log=lines.append))) as monitor:
-        for now, row, count in [(0, starting, 0), (100, training, 0), (129, training, 0), (130, training, 1)]:
+        for now, row, count in [(0, starting, 0), (100, in_first_update, 0), (129, training, 0), (130, training, 1)]:
             monitor._show_bottleneck(SimpleNamespace(learners=[row]), run, now)
             assert len(lines) == count
         monitor._show_bottleneck(SimpleNamespace(learners=[training]), run, 1000)

@@ -99,7 +99,7 @@ def _advise_on_simulators(spec: Mapping[str, Any], algorithm: AlgorithmTraits) -
     if has_processes:
         return "each step waits for the slowest; add learners, or set spec.environment.independent in a new run"
     field = "independent" if algorithm.allows_independent else "processes"
-    return f"they step in the learner's process; add learners, or set spec.environment.{field} if a step is slow"
+    return f"they take turns; add learners, or if a step is slow, set spec.environment.{field} in a new run"
 
 
 def _is_ring(spec: Mapping[str, Any]) -> bool:

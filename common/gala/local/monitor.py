@@ -24,7 +24,7 @@ from gala.spec import GalaRun
 from gala.support.safe_json import count, json_object, mapping
 
 MEASURED_SECONDS: Final = 30.0
-"""The time from the first time shares to the line that names the bottleneck."""
+"""The time from the start of training to the line that names the bottleneck."""
 
 
 class RunMonitor:
@@ -109,8 +109,8 @@ class RunMonitor:
         self._file.write(snapshot)
 
     def _show_bottleneck(self, snapshot: RunSnapshot, run: GalaRun, now: float) -> None:
-        """Name the bottleneck once, when the learners have measured their time for long enough."""
-        measuring = [row for row in snapshot.learners if row.state in ACTIVE_STATES and row.time_shares]
+        """Name the bottleneck once, when the learners have trained for long enough and have measured their time."""
+        measuring = [row for row in snapshot.learners if row.state in ACTIVE_STATES]
         if measuring and self._bottleneck_due is None:
             self._bottleneck_due = now + MEASURED_SECONDS
         is_due = self._bottleneck_due is not None and now >= self._bottleneck_due
