@@ -2,25 +2,23 @@
 
 from __future__ import annotations
 
-import pytest
 import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gala.errors import GossipError
 from gala_worker.gossip.buffers import Inbox, Outbox, ParameterSnapshot, ReceivedMessage, SnapshotPool
+from gala_worker.transport.codec import BufferPool
 
 
 def outbox() -> tuple[Outbox, SnapshotPool]:
     pool = SnapshotPool(lambda: ParameterSnapshot(torch.zeros(1)))
-    return Outbox(pool), pool
+    return Outbox(), pool
 
 
 def offer(box: Outbox, pool: SnapshotPool, version: int) -> None:
     snapshot = pool.acquire()
     snapshot.version = version
     box.put(snapshot)
-    pool.release(snapshot)
 
 
 def test_the_newest_queued_message_is_sent_and_only_one_is_in_flight():
@@ -80,18 +78,10 @@ def received(version: int, buffer: torch.Tensor, done: list[int]) -> ReceivedMes
 
 def test_an_inbox_keeps_the_newest_message_and_acknowledges_the_replaced_one():
     done: list[int] = []
-    box = Inbox(lambda: torch.zeros(1))
-    box.deliver(received(1, box.begin(), done))
-    box.deliver(received(2, box.begin(), done))
+    box = Inbox(BufferPool(4))
+    box.deliver(received(1, box.buffers.take(), done))
+    box.deliver(received(2, box.buffers.take(), done))
     assert done == [1]
     assert box.take().version == 2
     assert done == [1, 2]
-    assert (box.replaced, box.allocated) == (1, 2)
-
-
-def test_an_inbox_takes_no_third_buffer():
-    box = Inbox(lambda: torch.zeros(1))
-    box.begin()
-    box.begin()
-    with pytest.raises(GossipError):
-        box.begin()
+    assert (box.replaced, len(box.buffers.free)) == (1, 2)

@@ -8,7 +8,6 @@ import torch
 from doubles.faults import FaultScript
 from doubles.fleet import Fleet, small_plan
 from gala_worker.gossip import out_peers
-from gala_worker.gossip.buffers import BUFFERS_PER_IN_EDGE
 
 pytestmark = pytest.mark.usefixtures("transfer_mode")
 
@@ -42,8 +41,10 @@ def edge(fleet: Fleet, rank: int, peer: int, direction: str):
 def assert_memory_is_bounded(fleet: Fleet) -> None:
     for learner in fleet.learners.values():
         neighbours = learner.peer._neighbours
-        assert all(edge.inbox.allocated <= BUFFERS_PER_IN_EDGE for edge in neighbours.in_peers.edges.values())
-        assert learner.peer._pool.allocated <= 2 * max(1, len(neighbours.out_peers.edges)) + 2
+        assert all(
+            len(edge.inbox.buffers.free) + edge.inbox.is_fresh <= 2 for edge in neighbours.in_peers.edges.values()
+        )
+        assert learner.peer._state.buffers.pool.allocated <= 2 * max(1, len(neighbours.out_peers.edges)) + 2
         assert len(neighbours.in_peers.sessions) <= len(fleet.learners) + 1
 
 

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 from gala_worker.transport import framing
+from gala_worker.transport.codec import BufferPool
 from gala_worker.transport.grpc.transport import SERVICE
 from gala_worker.transport.messages import CHUNK_BYTES, Chunk, Header, Hello, Reason, Refusal, Welcome
 from grpc_ring import WAIT_SECONDS, Ring
@@ -80,13 +81,15 @@ def test_a_message_larger_than_any_frame_is_not_even_read(busy_ring):
     assert send(busy_ring, b"\x12" * (8 * CHUNK_BYTES)) == [grpc.StatusCode.RESOURCE_EXHAUSTED]
 
 
-def test_a_member_that_announces_too_much_is_refused_before_memory_is_taken(ring):
+def test_a_member_that_announces_too_much_is_refused_before_memory_is_taken(ring, monkeypatch):
+    taken = []
+    monkeypatch.setattr(BufferPool, "take", lambda pool: taken.append(pool))
     made = ring(2)
     made.start(0)
     chunk = Chunk(1, 0, 2**31, b"x" * CHUNK_BYTES, Header(2**51, 0, 1.0, 0.0))
     replies = send(made, hello(made), framing.encode(chunk))
     assert [type(frame) for frame in replies] == [Welcome, Refusal]
-    assert made.peers[0]._neighbours.in_peers.edges[1].inbox.allocated == 0
+    assert not taken
 
 
 def test_random_bytes_and_many_silent_connections_do_not_disturb_the_ring(busy_ring):

@@ -199,8 +199,8 @@ def test_the_writer_is_not_woken_while_a_message_is_unread(monkeypatch):
 def test_a_buffer_that_was_read_before_its_stream_broke_is_used_again(monkeypatch):
     fleet = pair()
     sender, reader = fleet.learners[0], fleet.learners[1]
-    made, make = [], sender.peer._pool._make
-    monkeypatch.setattr(sender.peer._pool, "_make", lambda: made.append(1) or make())
+    made, make = [], sender.peer._state.buffers.pool._make
+    monkeypatch.setattr(sender.peer._state.buffers.pool, "_make", lambda: made.append(1) or make())
     for _ in range(20):
         sender.offer()
         assert reader.mix() is not None
@@ -253,7 +253,7 @@ def test_a_message_for_which_there_is_no_more_memory_travels_in_chunks(monkeypat
     recorded = FrameRecorder()
     fleet = pair(recorded)
     sender, receiver = fleet.learners[0], fleet.learners[1]
-    monkeypatch.setattr(sender.peer._pool, "_make", lambda: ParameterSnapshot(torch.empty(4)))
+    monkeypatch.setattr(sender.peer._state.buffers.pool, "_make", lambda: ParameterSnapshot(torch.empty(4)))
     sender.vector.fill_(2.0)
     for number in range(1, 4):
         sender.offer()

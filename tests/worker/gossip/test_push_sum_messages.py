@@ -212,7 +212,7 @@ def test_the_number_of_receipts_is_bounded():
         fleet.resume(rank)
     assert fleet.network.run_until(fleet.is_connected, 20.0)
     assert account.receipts == 0
-    assert fleet.learners[0].peer._pool.allocated <= 3
+    assert fleet.learners[0].peer._state.buffers.pool.allocated <= 3
 
 
 def test_the_edge_to_a_successor_closes_only_after_its_message_is_settled():
@@ -242,7 +242,7 @@ def test_an_edge_carries_one_message_until_it_is_taken():
         fleet.learners[0].offer()
         fleet.network.advance(0.01)
     assert weights(fleet) == [0.5, 1.0]
-    assert fleet.learners[0].peer._pool.allocated == 1
+    assert fleet.learners[0].peer._state.buffers.pool.allocated == 1
 
 
 def test_a_learner_that_receives_nothing_stops_sending_at_the_minimum_weight():

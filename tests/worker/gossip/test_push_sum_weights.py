@@ -70,8 +70,8 @@ class Edge:
     arrived: list = field(default_factory=list)
 
     def __post_init__(self):
-        self.account = WeightAccount(self.pool)
-        self.box = PushSumOutbox(self.pool, self.account)
+        self.account = WeightAccount()
+        self.box = PushSumOutbox(self.account)
         self.z = torch.zeros(1)
         self.open = True
         self.box.settle(0, 1)
@@ -85,7 +85,6 @@ class Edge:
             snapshot.version, snapshot.weight = self.version, share
             self.account.weight = share
             self.box.put(snapshot)
-            self.pool.release(snapshot)
 
     def send(self):
         snapshot = self.box.begin() if self.open else None
@@ -125,7 +124,6 @@ class Edge:
     def mix(self):
         due = self.account.collect()
         self.account.add_(self.z, due)
-        self.account.release(due)
 
     def leave(self):
         if self.open:

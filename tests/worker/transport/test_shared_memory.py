@@ -206,7 +206,7 @@ def test_a_zero_copy_sender_keeps_its_last_two_offers_and_the_unread_one(monkeyp
         if is_read:
             reader.mix()
     assert len(reader.mixings) == (6 if is_read else 0)
-    assert sender.peer._pool.allocated == copies
+    assert sender.peer._state.buffers.pool.allocated == copies
 
 
 def test_a_shared_message_is_not_overwritten_before_it_is_read(monkeypatch):
@@ -232,7 +232,7 @@ def test_a_shared_message_is_not_overwritten_before_it_is_read(monkeypatch):
     again = edge.inbox.take()
     assert again is not None
     assert (again.version, again.buffer.tolist()) == (5, [5.0] * 4)
-    assert edge.inbox.allocated == 0  # the receiver allocates no buffers
+    assert not edge.inbox.buffers.free  # the receiver allocates no buffers
 
 
 def test_a_message_shared_on_a_broken_stream_is_never_overwritten(monkeypatch):
@@ -253,4 +253,4 @@ def test_a_message_shared_on_a_broken_stream_is_never_overwritten(monkeypatch):
         reader.mix()
     assert received.buffer.tolist() == [1.0] * 4
     assert len(reader.mixings) > 5
-    assert sender.peer._pool.allocated <= 3
+    assert sender.peer._state.buffers.pool.allocated <= 3

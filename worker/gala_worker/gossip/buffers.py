@@ -8,13 +8,15 @@ queued, and the receiver one ready (or being mixed) and one arriving.
 from __future__ import annotations
 
 import logging
+import weakref
 from collections.abc import Callable, Container
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any
 
 from torch import Tensor
 
-from gala.errors import GossipError, MessageError
+from gala.errors import GossipError
 from gala_worker.gossip.mailbox import Mailbox, SenderMailbox, open_mailbox
 from gala_worker.gossip.pacing import OfferInterval
 from gala_worker.transport import codec
@@ -23,12 +25,10 @@ from gala_worker.transport.shared_memory import SegmentMapper, SharedSegment
 
 log = logging.getLogger(__name__)
 
-BUFFERS_PER_IN_EDGE: Final = 2
 
-
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, weakref_slot=True)
 class ParameterSnapshot:
-    """A reference-counted copy of the parameters at one version, shared by the out-edges that send it."""
+    """A copy of the parameters at one version, shared by the out-edges that send it. Keep it while using its buffer."""
 
     buffer: Tensor
     segment: SharedSegment | None = None
@@ -38,55 +38,44 @@ class ParameterSnapshot:
     taken_at: float = 0.0
     weight: float = 1.0
     """Push-sum: the weight that each edge carries. Otherwise 1.0."""
-    refcount: int = 0
-    retired: bool = False
-    """Set if it was shared on a stream that broke. The receiver may still be reading it, so it is never reused."""
+    recycling: weakref.finalize[Any, Any] | None = None
+    """Returns the memory to its pool when this object is dropped."""
     history: Progress = field(default_factory=dict)
     """The steps in these parameters, by rank; empty if they are not tracked."""
     retention: float = 0.0
 
 
 class SnapshotPool:
-    """A pool of reusable snapshots."""
+    """The memory of snapshots."""
 
     def __init__(self, make: Callable[[], ParameterSnapshot]) -> None:
         self._make = make
         self._free: list[ParameterSnapshot] = []
-        self.allocated = 0
-        """The number of existing buffers: at most two per out-edge, the learner's last two offers and the relay's."""
+        self._existing = weakref.WeakSet[ParameterSnapshot]()
+
+    @property
+    def allocated(self) -> int:
+        """The number of buffers: at most two per out-edge, the learner's last two offers and the relay's."""
+        return len(self._existing)
 
     def acquire(self) -> ParameterSnapshot:
-        """Return a snapshot to fill, with a reference count of 1."""
-        if self._free:
-            snapshot = self._free.pop()
-        else:
-            snapshot = self._make()
-            self.allocated += 1
-        snapshot.refcount = 1
+        """Return a snapshot to fill."""
+        spare = self._free.pop() if self._free else self._make()
+        self._existing.add(spare)
+        snapshot = ParameterSnapshot(spare.buffer, spare.segment)
+        snapshot.recycling = weakref.finalize(snapshot, self._free.append, spare)
         return snapshot
-
-    def release(self, snapshot: ParameterSnapshot) -> None:
-        """Drop one reference. The last one returns the snapshot to the pool, unless it is retired."""
-        snapshot.refcount -= 1
-        if snapshot.refcount > 0:
-            return
-        if snapshot.retired:
-            self.allocated -= 1
-        else:
-            self._free.append(snapshot)
 
     def trim(self, edges: int) -> None:
         """Free the buffers that this number of out-edges cannot use."""
         while self._free and self.allocated > 2 * edges + 2:
             self._free.pop()
-            self.allocated -= 1
 
 
 class Outbox:
     """The send queue of one out-edge: at most one message in flight and one queued."""
 
-    def __init__(self, pool: SnapshotPool) -> None:
-        self._pool = pool
+    def __init__(self) -> None:
         self._waiting: ParameterSnapshot | None = None
         self._streaming: ParameterSnapshot | None = None
         self.last_sent = 0
@@ -109,10 +98,7 @@ class Outbox:
 
     def put(self, snapshot: ParameterSnapshot) -> None:
         """Queue a snapshot, replacing any queued one."""
-        snapshot.refcount += 1
-        if self._waiting is not None:
-            self._pool.release(self._waiting)
-            self.replaced += 1
+        self.replaced += self._waiting is not None
         self._waiting = snapshot
 
     def begin(self) -> ParameterSnapshot | None:
@@ -130,10 +116,7 @@ class Outbox:
 
     def sent(self) -> None:
         """Release the current buffer: all chunks are written, or the receiver has finished reading shared memory."""
-        self._shared = False
-        if self._streaming is not None:
-            self._pool.release(self._streaming)
-            self._streaming = None
+        self._shared, self._streaming = False, None
 
     def acknowledge(self, version: int) -> None:
         """Handle the acknowledgement of all messages up to `version`."""
@@ -166,12 +149,10 @@ class Outbox:
 
     def reset(self, now: float) -> None:
         """Drop the in-flight and queued messages after the stream has closed."""
-        if self._shared and self._streaming is not None:
-            self._streaming.retired = True
+        if self._shared and self._streaming is not None and self._streaming.recycling is not None:
+            self._streaming.recycling.detach()  # the receiver may still be reading it, so it is never reused
         self.sent()
-        if self._waiting is not None:
-            self._pool.release(self._waiting)
-            self._waiting = None
+        self._waiting = None
         self._unacknowledged = self.timed_out = False
         self.last_sent = 0
 
@@ -205,13 +186,11 @@ class ReceivedMessage:
 class Inbox:
     """The newest message of one in-edge, and the buffers for it and the next one."""
 
-    make: Callable[[], Tensor]
+    buffers: codec.BufferPool
     exact: bool = False
     """Push-sum: do not acknowledge a replaced message, so that its sender reclaims the weight."""
-    allocated: int = 0
     replaced: int = 0
     pace: OfferInterval = field(default_factory=OfferInterval)
-    _free: list[Tensor] = field(default_factory=list)
     _ready: ReceivedMessage | None = None
 
     @property
@@ -223,22 +202,6 @@ class Inbox:
     def round(self) -> int | None:
         """The round of the unmixed message, if there is one."""
         return None if self._ready is None else self._ready.round
-
-    def begin(self) -> Tensor:
-        """Return a buffer for an arriving message.
-
-        Raises: MessageError if both buffers are in use, which cannot happen if the sender waits for acknowledgements.
-        """
-        if self._free:
-            return self._free.pop()
-        if self.allocated < BUFFERS_PER_IN_EDGE:
-            self.allocated += 1
-            return self.make()
-        if self._ready is not None and not self._ready.shared:
-            buffer = self._ready.buffer  # left over from an earlier stream, and the learner is mixing the other one
-            self._replace(self._ready)
-            return buffer
-        raise MessageError("both buffers of an edge are in use")
 
     def deliver(self, received: ReceivedMessage) -> None:
         """Store a complete message, replacing any unmixed one."""
@@ -254,34 +217,21 @@ class Inbox:
         return received
 
     def release(self, received: ReceivedMessage) -> None:
-        """Finish with a message from `take`: acknowledge it if it is shared, otherwise recycle its buffer."""
+        """Finish with a message from `take`: acknowledge it if it is shared."""
         if received.shared:
             received.done(received.version)
-        else:
-            self._free.append(received.buffer)
-
-    def abandon(self, buffer: Tensor) -> None:
-        """Recycle a buffer from `begin` whose message will not be delivered."""
-        self._free.append(buffer)
 
     def clear(self) -> None:
         """Drop the unmixed message and free the idle buffers."""
         self._drop()
-        self.allocated -= len(self._free)
-        self._free.clear()
+        self.buffers.free.clear()
 
     def _drop(self) -> None:
-        old = self._ready
+        old, self._ready = self._ready, None
         if old is not None:
-            self._replace(old)
-            if not old.shared:
-                self._free.append(old.buffer)
-
-    def _replace(self, old: ReceivedMessage) -> None:
-        self._ready = None
-        self.replaced += 1
-        if not self.exact:
-            old.done(old.version)
+            self.replaced += 1
+            if not self.exact:
+                old.done(old.version)
 
 
 class Buffers:
@@ -325,13 +275,10 @@ class Buffers:
             log.info("shared memory is unavailable, sending parameters in chunks: %s", error)
             return None
 
-    def make(self) -> Tensor:
-        """Allocate a private buffer for one message."""
-        return codec.new_buffer(self._num_elements, self._precision, pinned=self._pinned)
-
     def new_inbox(self, *, exact: bool) -> Inbox:
         """Create the inbox for one in-edge."""
-        return Inbox(self.make, exact=exact)
+        num_bytes = self._num_elements * self._precision.itemsize
+        return Inbox(codec.BufferPool(num_bytes, self._precision, pinned=self._pinned), exact=exact)
 
     def attach(self, hello: Hello) -> tuple[Mailbox, SegmentMapper] | None:
         """Map the shared memory that a hello advertises. Return None if there is none or it is not on this machine."""
@@ -346,9 +293,7 @@ class Buffers:
         return mailbox, SegmentMapper(hello.memory.process)
 
     def _make_snapshot(self) -> ParameterSnapshot:
-        if not self._shared:
-            return ParameterSnapshot(self.make())
-        try:
-            return ParameterSnapshot(*codec.new_segment(self._num_elements, self._precision))
-        except OSError:  # out of file descriptors: this snapshot is sent in chunks
-            return ParameterSnapshot(self.make())
+        if self._shared:
+            with suppress(OSError):  # out of file descriptors: this snapshot is sent in chunks
+                return ParameterSnapshot(*codec.new_segment(self._num_elements, self._precision))
+        return ParameterSnapshot(codec.new_buffer(self._num_elements, self._precision, pinned=self._pinned))

@@ -87,7 +87,6 @@ class ReceiverSession(InboundSession[Frame]):
         """The local version at the last poll. The next posted message counts as having arrived then."""
         self._receive_lock = threading.Lock()
         """Serialises message handling between the transport thread and the learner's `poll_mailbox`."""
-        self._arriving: Tensor | None = None
         self._arriving_since = 0.0
         self._done = 0
         self._acknowledged = 0
@@ -182,20 +181,15 @@ class ReceiverSession(InboundSession[Frame]):
         def allocate(header: Header) -> Tensor:
             self._expect(chunk.number)
             self._check(edge, chunk.number, header)
-            with self._peer_state.lock:
-                self._arriving, self._arriving_since = edge.inbox.begin(), now
-            return self._arriving
+            self._arriving_since = now
+            return edge.inbox.buffers.take()
 
         complete = self._reassembler.add(chunk, allocate)
         edge.counters.bytes += len(chunk.payload)
         self.transit.add(chunk, self._peer_state.membership.message_bytes, now)
         self._peer_state.delay.add(self.transit.seconds, now)
-        if complete is None:
-            return
-        if self._deliver(edge, chunk.number, *complete, now, self._peer_state.version, shared=False):
-            self._arriving = None
-        else:
-            self._abandon()
+        if complete is not None:
+            self._deliver(edge, chunk.number, *complete, now, self._peer_state.version, shared=False)
 
     def _poll(self, mailbox: Mailbox, now: float) -> None:
         if self.edge is None or self.finished or self.rejected or mailbox.posted <= self._reassembler.number:
@@ -232,8 +226,8 @@ class ReceiverSession(InboundSession[Frame]):
 
     def _deliver(
         self, edge: InEdge, version: int, header: Header, buffer: Tensor, now: float, since: int, *, shared: bool
-    ) -> bool:
-        """Put a complete message into the inbox. Return False if it is not finite or the stream has ended."""
+    ) -> None:
+        """Put a complete message into the inbox, unless it is not finite or the stream has ended."""
         self._peer_state.merge_progress(header.progress)
         self._peer_state.delay.add(header.delay_seconds, now)
         if not codec.is_finite(buffer):
@@ -244,7 +238,7 @@ class ReceiverSession(InboundSession[Frame]):
             self._done = version
             self._owner.on_message_refused(edge, Reason.NOT_FINITE, f"message {version} is not finite")
             self.link.wake()
-            return False
+            return
         edge.counters.messages += 1
         received = ReceivedMessage(
             buffer,
@@ -262,10 +256,9 @@ class ReceiverSession(InboundSession[Frame]):
         )
         with self._peer_state.lock:
             if edge.session is not self:
-                return False  # the stream has just ended
+                return  # the stream has just ended
             edge.inbox.deliver(received)
         self._owner.on_message(edge, now)
-        return True
 
     def _message_done(self, version: int) -> None:
         """Acknowledge a message; see `ReceivedMessage.done`. Called on either thread, under `PeerState.lock`."""
@@ -277,17 +270,6 @@ class ReceiverSession(InboundSession[Frame]):
                 return
         self.link.wake()
 
-    def supersede(self) -> None:
-        """Also free a partly received message's buffer, which the newer stream may need."""
-        self._abandon()
-        super().supersede()
-
-    def _abandon(self) -> None:
-        if self._arriving is not None and self.edge is not None:
-            with self._peer_state.lock:
-                self.edge.inbox.abandon(self._arriving)
-        self._arriving = None
-
     def _on_malformed(self, problem: str) -> None:
         if self.edge is not None:
             self.edge.counters.refused += 1
@@ -296,7 +278,7 @@ class ReceiverSession(InboundSession[Frame]):
     def ended(self, now: float, why: str) -> None:
         """Release any partly received message and notify the owner."""
         self.finished = True
-        self._abandon()
+        self._reassembler.discard()
         self._owner.on_session_ended(self, now, why)
 
 

@@ -455,8 +455,7 @@ class OutPeers:
     def _dial(self, peer: int, now: float) -> None:
         state, edge = self.peer_state, self.edges.get(peer)
         if edge is None:
-            pool = state.buffers.pool
-            outbox = PushSumOutbox(pool, state.account) if state.push_sum else Outbox(pool)
+            outbox = PushSumOutbox(state.account) if state.push_sum else Outbox()
             edge = OutEdge(peer, outbox, ring.Backoff(self._random))
             with state.lock:
                 self.edges[peer] = edge

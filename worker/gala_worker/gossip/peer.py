@@ -96,7 +96,6 @@ class GossipPeer:
             shared=is_local_run or len(local_ranks) > 1,
             local_ranks=None if is_local_run else local_ranks,
         )
-        self._pool = buffers.pool
         self._neighbours = Neighbourhood(
             plan,
             self._identity,
@@ -316,7 +315,6 @@ class GossipPeer:
             snapshot.retention = 0.0 if self.history is None else self.history.retention
             with self._condition:
                 carriers = self._rule.enqueue(snapshot, edges)
-                self._pool.release(snapshot)
             self._announce(carriers)
             self._rule.keep_rounding_error_(vector, snapshot.buffer.dtype, len(carriers))
         self._seconds += time.perf_counter() - began

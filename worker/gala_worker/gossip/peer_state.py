@@ -46,7 +46,7 @@ class PeerState:
         self.lock = condition
         self.buffers = buffers
         self.now = now
-        self.account = WeightAccount(buffers.pool)
+        self.account = WeightAccount()
         """The learner's push-sum weight; stays 1.0 with other mixing rules."""
         self.mode = choose_mode(plan.spec, ModeFacts()).mode
         """The learner's mode, which selects the arithmetic of averaging."""

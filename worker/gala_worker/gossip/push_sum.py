@@ -27,7 +27,7 @@ import torch
 from torch import Tensor
 
 from gala.errors import MessageError
-from gala_worker.gossip.buffers import Outbox, ParameterSnapshot, SnapshotPool
+from gala_worker.gossip.buffers import Outbox, ParameterSnapshot
 from gala_worker.gossip.mixing import blocks
 from gala_worker.transport import codec
 
@@ -74,13 +74,12 @@ class WeightAccount:
     `weight` belongs to the learner thread; `PeerState.lock` guards the rest.
     """
 
-    def __init__(self, pool: SnapshotPool) -> None:
+    def __init__(self) -> None:
         self.weight = 1.0
         """Starts at 1 in every new process."""
         self.receipts = 0
         self.reclaimed = 0
         """The number of messages reclaimed so far."""
-        self._pool = pool
         self._credits: list[ParameterSnapshot] = []
         self._debts: list[ParameterSnapshot] = []
 
@@ -98,12 +97,12 @@ class WeightAccount:
         return share if share >= MIN_WEIGHT else None
 
     def reclaim(self, snapshot: ParameterSnapshot) -> None:
-        """Queue an untaken message to be added back to the vector. Takes over the caller's reference."""
+        """Queue an untaken message to be added back to the vector."""
         self.reclaimed += 1
         self._credits.append(snapshot)
 
     def add_debt(self, snapshot: ParameterSnapshot) -> None:
-        """Queue the subtraction of a reclaimed message that was also taken. Takes over the caller's reference."""
+        """Queue the subtraction of a reclaimed message that was also taken."""
         self._debts.append(snapshot)
 
     def collect(self) -> list[tuple[ParameterSnapshot, float]]:
@@ -134,11 +133,6 @@ class WeightAccount:
             else:
                 self.weight += weight
 
-    def release(self, due: Sequence[tuple[ParameterSnapshot, float]]) -> None:
-        """Return the buffers to the pool after `add_`."""
-        for snapshot, _ in due:
-            self._pool.release(snapshot)
-
 
 class PushSumOutbox(Outbox):
     """An `Outbox` that keeps each sent message until it is known which side owns its weight.
@@ -148,8 +142,8 @@ class PushSumOutbox(Outbox):
     a timeout and keeps a receipt.
     """
 
-    def __init__(self, pool: SnapshotPool, account: WeightAccount) -> None:
-        super().__init__(pool)
+    def __init__(self, account: WeightAccount) -> None:
+        super().__init__()
         self._account = account
         self._given: ParameterSnapshot | None = None
         self._receipt: ParameterSnapshot | None = None
@@ -174,10 +168,9 @@ class PushSumOutbox(Outbox):
         return self._waiting is None and (may_wait or not self._unacknowledged)
 
     def begin(self) -> ParameterSnapshot | None:
-        """Start the queued message, keeping a reference until its outcome is known."""
+        """Start the queued message, and keep it until its outcome is known."""
         snapshot = super().begin()
         if snapshot is not None:
-            snapshot.refcount += 1
             self._given, self._newest = snapshot, snapshot.version
         return snapshot
 
@@ -185,7 +178,6 @@ class PushSumOutbox(Outbox):
         """Release the messages up to `version`, which the receiver's learner has taken."""
         super().acknowledge(version)
         if self._given is not None and version >= self._given.version:
-            self._pool.release(self._given)
             self._given = None
 
     def refuse(self, version: int) -> None:
@@ -214,11 +206,8 @@ class PushSumOutbox(Outbox):
         known = receiver == self._receiver
         given, receipt = self._given, self._receipt
         self._given = None
-        if given is not None:
-            if known and accepted >= given.version:
-                self._pool.release(given)
-            else:
-                self._account.reclaim(given)
+        if given is not None and not (known and accepted >= given.version):
+            self._account.reclaim(given)
         if receipt is not None and known and accepted >= receipt.version:
             self._receipt = None
             self._account.receipts -= 1
@@ -241,7 +230,6 @@ class PushSumOutbox(Outbox):
         self._drop_receipt()
         if self._account.receipts < MAX_RECEIPTS:
             self._account.receipts += 1
-            self._given.refcount += 1
             self._receipt = self._given
         self._account.reclaim(self._given)
         self._given = None
@@ -254,5 +242,4 @@ class PushSumOutbox(Outbox):
     def _drop_receipt(self) -> None:
         if self._receipt is not None:
             self._account.receipts -= 1
-            self._pool.release(self._receipt)
             self._receipt = None

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from gala_worker.gossip.buffers import ParameterSnapshot, ReceivedMessage
@@ -27,10 +28,10 @@ class Held(NamedTuple):
     """The last message that was forwarded."""
 
     snapshot: ParameterSnapshot
-    """A copy of its parameters and history. The holder releases it to the pool."""
+    """A copy of its parameters and history."""
     peer: int
     message: ReceivedMessage
-    """Its header. The buffer is no longer valid."""
+    """Its header, with the snapshot's buffer."""
 
 
 class Relay:
@@ -66,7 +67,6 @@ class Relay:
             try:
                 yield held
             finally:
-                self._release(held)
                 self._exchanged_at, self.was_late = self._state.now(), held is not None
 
     def _run(self) -> None:
@@ -106,18 +106,13 @@ class Relay:
             return
         edge, message = max(taken, key=lambda found: sum(found[1].history.values()))
         if (steps := sum(message.history.values())) > self.steps:
-            self._release(self._held)
+            self._held = None  # first, so that the new snapshot reuses its memory
             with state.lock:
                 snapshot = state.buffers.pool.acquire()
             snapshot.buffer.copy_(message.buffer)
             snapshot.history, snapshot.retention = dict(message.history), message.retention
-            self.steps, self._held = steps, Held(snapshot, edge.rank, message)
+            self.steps, self._held = steps, Held(snapshot, edge.rank, replace(message, buffer=snapshot.buffer))
             self._send(snapshot)
         with state.lock:
             for edge, message in taken:
                 edge.inbox.release(message)
-
-    def _release(self, held: Held | None) -> None:
-        if held is not None:
-            with self._state.lock:
-                self._state.buffers.pool.release(held.snapshot)

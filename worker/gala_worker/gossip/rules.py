@@ -210,7 +210,7 @@ class MixingRule(ABC):
         """Return whether any edge would carry this offer. If not, the parameters need not be copied."""
 
     def new_snapshot(self) -> ParameterSnapshot:
-        """Return a snapshot for the caller to fill, `enqueue` and release."""
+        """Return a snapshot for the caller to fill and `enqueue`."""
         return self._state.buffers.pool.acquire()
 
     @abstractmethod
@@ -269,22 +269,17 @@ class AverageRule(MixingRule):
     def new_snapshot(self) -> ParameterSnapshot:
         if self._is_frequent:
             self.forget_offers()
-        if self._before is not None:  # release it first, so that the new snapshot reuses its memory
-            self._state.buffers.pool.release(self._before)
-        self._before, self._newest = self._newest, None
+        self._before, self._newest = self._newest, None  # first, so that the new snapshot reuses the memory
         return super().new_snapshot()
 
     def enqueue(self, snapshot: ParameterSnapshot, edges: Sequence[OutEdge]) -> list[OutEdge]:
         carriers = [edge for edge in edges if edge.session is not None]
         for edge in carriers:
             edge.outbox.put(snapshot)
-        snapshot.refcount += 1
         self._newest = snapshot
         return carriers
 
     def forget_offers(self) -> None:
-        for snapshot in filter(None, (self._before, self._newest)):
-            self._state.buffers.pool.release(snapshot)
         self._before = self._newest = None
 
     def may_mix(self) -> bool:
@@ -461,10 +456,7 @@ class PushSumRule(MixingRule):
 
         with state.lock:
             due = state.account.collect()
-        if due:
-            state.account.add_(vector, due, is_recent)
-            with state.lock:
-                state.account.release(due)
+        state.account.add_(vector, due, is_recent)
 
     def skip(self, messages: Sequence[ReceivedMessage]) -> None:
         account, members = self._state.account, len(self._state.membership.ranks)

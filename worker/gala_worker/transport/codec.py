@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import sys
+import weakref
 from collections.abc import Callable, Iterator
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -20,18 +21,40 @@ from gala_worker.transport.shared_memory import SegmentMapper, SharedSegment
 if sys.byteorder != "little":
     raise ImportError("GALA needs a little-endian machine: parameters are sent without byte swapping")
 
-DTYPES = {Precision.FLOAT32: torch.float32, Precision.BFLOAT16: torch.bfloat16}
+_TYPES = {Precision.FLOAT32: torch.float32, Precision.BFLOAT16: torch.bfloat16}
 
 
 def new_buffer(num_elements: int, precision: Precision, *, pinned: bool = False) -> Tensor:
     """Allocate an uninitialised vector [N] in the wire precision. `pinned` speeds up copies from a GPU."""
-    return torch.empty(num_elements, dtype=DTYPES[precision], pin_memory=pinned)
+    return torch.empty(num_elements, dtype=_TYPES[precision], pin_memory=pinned)
+
+
+class BufferPool:
+    """Buffers of one size, each of which returns to the pool when its last view is dropped, on whichever thread.
+
+    New pages for every message of a large model would cost more than its copy.
+    """
+
+    def __init__(self, num_bytes: int, precision: Precision | None = None, *, pinned: bool = False) -> None:
+        """Without a `precision`, the buffers hold bytes."""
+        self._num_bytes, self._dtype, self._pinned = num_bytes, _TYPES[precision] if precision else torch.uint8, pinned
+        self.free: list[Tensor] = []
+        """The idle buffers. Only the thread that calls `take` may remove some."""
+
+    def take(self) -> Tensor:
+        """Return a vector with arbitrary contents."""
+        kept = (
+            self.free.pop() if self.free else torch.empty(self._num_bytes, dtype=torch.uint8, pin_memory=self._pinned)
+        )
+        lent = kept.numpy()  # every view of the result keeps this object alive
+        weakref.finalize(lent, self.free.append, kept)
+        return torch.from_numpy(lent).view(self._dtype)
 
 
 def new_segment(num_elements: int, precision: Precision) -> tuple[Tensor, SharedSegment]:
     """Allocate a vector [N] in shared memory. Raises: OSError if shared memory is unavailable."""
     segment = SharedSegment(num_elements * precision.itemsize)
-    return segment.tensor(DTYPES[precision]), segment
+    return segment.tensor(_TYPES[precision]), segment
 
 
 def view_shared(mapper: SegmentMapper, handle: SharedHandle, precision: Precision) -> Tensor:
@@ -39,7 +62,7 @@ def view_shared(mapper: SegmentMapper, handle: SharedHandle, precision: Precisio
 
     Raises: GossipError if it cannot be mapped.
     """
-    return mapper.view(handle.descriptor, handle.serial, handle.header.num_bytes, DTYPES[precision])
+    return mapper.view(handle.descriptor, handle.serial, handle.header.num_bytes, _TYPES[precision])
 
 
 def as_bytes(buffer: Tensor) -> memoryview:
@@ -109,6 +132,10 @@ class Reassembler(Generic[H]):
         if chunk.number <= self.number:
             raise MessageError(f"message {chunk.number} is out of order: it follows message {self.number}")
         return chunk.header
+
+    def discard(self) -> None:
+        """Drop a partly received message, because its stream has ended."""
+        self._arriving = None
 
     def skip(self, number: int, num_bytes: int) -> None:
         """Record a message that arrived through shared memory. Raises: MessageError for a wrong order or size."""

@@ -8,13 +8,12 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gala_worker.baselines.hub.buffers import BufferPool
 from gala_worker.baselines.hub.client_registry import ActorRecord
 from gala_worker.baselines.hub.contributions import Contribution, ContributionQueue
 from gala_worker.baselines.hub.messages import (
     MAX_UNPROCESSED,
 )
-from gala_worker.transport.codec import as_bytes
+from gala_worker.transport.codec import BufferPool, as_bytes
 
 # ------------------------------------------------------------------ queue order
 

@@ -16,7 +16,6 @@ from torch import Tensor
 
 from gala.errors import MessageError
 from gala.plan import RunPlan
-from gala_worker.baselines.hub.buffers import BufferPool
 from gala_worker.baselines.hub.messages import (
     MAX_UNPROCESSED,
     ChunkKind,
@@ -32,7 +31,7 @@ from gala_worker.baselines.hub.messages import (
 )
 from gala_worker.baselines.hub.settings import HUB_RANK, HubSettings
 from gala_worker.transport.base import Link, Transport
-from gala_worker.transport.codec import DTYPES, Reassembler, is_finite
+from gala_worker.transport.codec import BufferPool, Reassembler, is_finite
 from gala_worker.transport.event_log import EventLog
 from gala_worker.transport.messages import Leave, Leaving, Progress, Reason, Refusal
 from gala_worker.transport.ring import Backoff
@@ -150,7 +149,7 @@ class ClientSession(OutboundSession):
         owner.parameters.bytes += len(chunk.payload)
         if complete is None:
             return
-        header, vector = complete[0], complete[1].view(DTYPES[owner.settings.precision])
+        header, vector = complete
         if is_finite(vector):
             owner.on_parameters(self, vector, header)
         else:
@@ -164,8 +163,10 @@ class ClientSession(OutboundSession):
         self.link.abort()
 
     def ended(self, now: float, why: str) -> None:
-        """Notify the owner."""
+        """Release the session's buffers and notify the owner."""
         self.state = SessionState.CLOSED
+        self._chunks = iter(())
+        self._reassembler.discard()
         self._owner.on_session_ended(self, now, why)
 
 
@@ -187,7 +188,7 @@ class ClientConnection:
         self.lost = 0
         """The number of contributions dropped because the hub restarted."""
         self.event_log = EventLog(log)
-        self.buffers = BufferPool(settings.parameters_bytes, pinned=pinned)
+        self.buffers = BufferPool(settings.parameters_bytes, settings.precision, pinned=pinned)
         self._transport = transport
         self._uploads: list[HubMessage] = []
         """The contributions that the hub's learner has not taken yet."""

@@ -15,7 +15,6 @@ from functools import partial
 
 from gala.errors import MessageError
 from gala.plan import RunPlan
-from gala_worker.baselines.hub.buffers import BufferPool
 from gala_worker.baselines.hub.contributions import Contribution, ContributionQueue
 from gala_worker.baselines.hub.messages import (
     MAX_UNPROCESSED,
@@ -32,7 +31,7 @@ from gala_worker.baselines.hub.messages import (
 )
 from gala_worker.baselines.hub.settings import HubSettings
 from gala_worker.transport.base import Link, Transport
-from gala_worker.transport.codec import Reassembler, as_bytes
+from gala_worker.transport.codec import BufferPool, Reassembler, as_bytes
 from gala_worker.transport.event_log import EventLog
 from gala_worker.transport.messages import Leave, Leaving, Progress, Reason, Refusal, StateRequest
 from gala_worker.transport.sessions import Acceptor, InboundSession, RemoteRank
@@ -185,8 +184,10 @@ class ServerSession(InboundSession[HubFrame]):
         self._owner.record_refusal(Reason.MALFORMED, None if self.actor is None else self.actor.rank, problem)
 
     def ended(self, now: float, why: str) -> None:
-        """Notify the owner."""
+        """Release the session's buffers and notify the owner."""
         self.finished = True
+        self._chunks = iter(())
+        self._reassembler.discard()
         self._owner.on_session_ended(self, now, why)
 
 

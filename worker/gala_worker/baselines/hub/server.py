@@ -19,14 +19,13 @@ from typing import Any, Final
 from torch import Tensor
 
 from gala.plan import RunPlan
-from gala_worker.baselines.hub.buffers import BufferPool
 from gala_worker.baselines.hub.client_registry import ClientRegistry
 from gala_worker.baselines.hub.contributions import Contribution
 from gala_worker.baselines.hub.framing import WIRE
 from gala_worker.baselines.hub.messages import HubHeader, HubMessage
 from gala_worker.baselines.hub.settings import HubSettings
 from gala_worker.system.network.loop_thread import LoopThread
-from gala_worker.transport.codec import DTYPES, as_bytes
+from gala_worker.transport.codec import BufferPool, as_bytes
 from gala_worker.transport.grpc.tls import MutualTls
 from gala_worker.transport.grpc.transport import GrpcTransport
 from gala_worker.transport.membership import Identity
@@ -67,7 +66,7 @@ class HubServer:
         """
         self._transport = transport or GrpcTransport(loop, wire=WIRE, tls=tls)
         settings = HubSettings(plan, identity, contribution_bytes)
-        self._buffers = BufferPool(settings.parameters_bytes, pinned=pinned)
+        self._buffers = BufferPool(settings.parameters_bytes, settings.precision, pinned=pinned)
         self._registry = ClientRegistry(settings, transport=self._transport, inspect=inspect)
         self._finished = False
         self._started = False
@@ -131,7 +130,7 @@ class HubServer:
             frozen: see `HubHeader`.
         """
         registry = self._registry
-        payload = as_bytes(self._buffers.take().view(DTYPES[registry.settings.precision]).copy_(vector.detach()))
+        payload = as_bytes(self._buffers.take().copy_(vector.detach()))
         header = HubHeader(len(payload), version, 0, dict(progress), finished, frozen)
         registry.newest = HubMessage(1 + (registry.newest.serial if registry.newest else 0), header, payload)
         self._finished = finished
