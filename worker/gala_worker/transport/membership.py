@@ -28,7 +28,7 @@ class Membership:
 
     def __init__(self, plan: RunPlan, identity: Identity) -> None:
         self.plan = plan
-        self._identity = identity
+        self.identity = identity
         gossip = plan.spec.gossip
         self.timeout: float = gossip.peer_timeout_seconds
         self.heartbeat = min(self.timeout / HEARTBEATS_PER_TIMEOUT, MAX_HEARTBEAT_SECONDS)
@@ -46,25 +46,25 @@ class Membership:
 
     def in_peer_of_round(self, round: int) -> int | None:
         """Return this round's in-peer in a topology with one peer per round, or None if there is none."""
-        rank, shape = self._identity.rank, self.plan.spec.topology
+        rank, shape = self.identity.rank, self.plan.spec.topology
         peers = topology.in_peers(shape, rank, len(self.ranks), round) if rank in self.ranks else ()
         return peers[0] if peers else None
 
     @property
     def message_bytes(self) -> int:
         """The payload size of every message in this run."""
-        return self._identity.num_elements * self.precision.itemsize
+        return self.identity.num_elements * self.precision.itemsize
 
     def make_hello(self, peer: int, memory: SharedMemory | None) -> Hello:
         """Build the hello that opens a stream to `peer`."""
         return Hello(
             run_uid=self.plan.run_uid,
-            rank=self._identity.rank,
+            rank=self.identity.rank,
             receiver=peer,
-            incarnation=self._identity.incarnation,
+            incarnation=self.identity.incarnation,
             epoch=self.plan.epoch,
-            schema_hash=self._identity.schema_hash,
-            num_elements=self._identity.num_elements,
+            schema_hash=self.identity.schema_hash,
+            num_elements=self.identity.num_elements,
             precision=int(self.precision),
             memory=memory,
         )
@@ -72,13 +72,13 @@ class Membership:
     def member_rank(self, request: Hello | StateRequest) -> int | None:
         """Return the requester's rank if it is another member of this run, else None: its rank is not trusted."""
         known = (
-            request.run_uid == self.plan.run_uid and request.rank in self.ranks and request.rank != self._identity.rank
+            request.run_uid == self.plan.run_uid and request.rank in self.ranks and request.rank != self.identity.rank
         )
         return request.rank if known else None
 
     def check_hello(self, hello: Hello) -> Reason | None:
         """Return the reason to refuse this hello, or None to accept it."""
-        identity = self._identity
+        identity = self.identity
         if hello.run_uid != self.plan.run_uid:
             return Reason.WRONG_RUN
         if hello.receiver != identity.rank:
@@ -97,8 +97,8 @@ class Membership:
         """Return the reason to refuse this state request, or None to accept it."""
         if request.run_uid != self.plan.run_uid:
             return Reason.WRONG_RUN
-        if request.rank not in self.ranks or request.rank == self._identity.rank:
+        if request.rank not in self.ranks or request.rank == self.identity.rank:
             return Reason.NOT_MY_PEER
-        if request.schema_hash != self._identity.schema_hash:
+        if request.schema_hash != self.identity.schema_hash:
             return Reason.WRONG_SCHEMA
         return None

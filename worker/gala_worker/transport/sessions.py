@@ -5,11 +5,12 @@ from __future__ import annotations
 import enum
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, ClassVar, Generic, Protocol, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from gala.errors import MessageError
 from gala_worker.transport.base import Link
 from gala_worker.transport.event_log import EventLog
+from gala_worker.transport.membership import Membership
 from gala_worker.transport.messages import Leaving, Reason, Refusal
 from gala_worker.transport.timeouts import HELLO_SECONDS, MAX_PENDING_HANDSHAKES
 
@@ -158,16 +159,6 @@ class RemoteRank:
         return self.session is not None or now - self.ended_at < memory_seconds
 
 
-class AdmissionRules(Protocol):
-    """The checks of a hello under the present plan: gossip's `Membership`, or `HubSettings`."""
-
-    timeout: float
-
-    def check_hello(self, hello: Any, /) -> Reason | None: ...
-
-    def member_rank(self, hello: Any, /) -> int | None: ...
-
-
 class Acceptor(Generic[S]):
     """The inbound streams of a gossip peer or a hub. It decides which of them are accepted and admitted."""
 
@@ -208,7 +199,7 @@ class Acceptor(Generic[S]):
             if session.is_silent(now, timeout, known=session.is_admitted):
                 session.link.abort()
 
-    def _claim_rank(self, hello: Any, known: RemoteRank | None, rules: AdmissionRules, now: float) -> Refusal | None:
+    def _claim_rank(self, hello: Any, known: RemoteRank | None, rules: Membership, now: float) -> Refusal | None:
         """Refuse a hello, or else end the earlier stream of its rank. `known` is that rank's record, if it has one."""
         reason = rules.check_hello(hello)
         if reason is None and self._closing:

@@ -21,8 +21,8 @@ import numpy as np
 from gala.plan import RunPlan
 from gala_worker.baselines.hub.client_connection import ClientConnection, Parameters
 from gala_worker.baselines.hub.framing import WIRE
-from gala_worker.baselines.hub.messages import HubHeader
-from gala_worker.baselines.hub.settings import HUB_RANK, HubSettings
+from gala_worker.baselines.hub.messages import HUB_RANK, HubHeader
+from gala_worker.baselines.hub.settings import HubSettings
 from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.transport.codec import BufferPool
 from gala_worker.transport.grpc.tls import MutualTls

@@ -17,6 +17,7 @@ from torch import Tensor
 from gala.errors import MessageError
 from gala.plan import RunPlan
 from gala_worker.baselines.hub.messages import (
+    HUB_RANK,
     MAX_UNPROCESSED,
     ChunkKind,
     HubChunk,
@@ -29,7 +30,7 @@ from gala_worker.baselines.hub.messages import (
     Taken,
     Want,
 )
-from gala_worker.baselines.hub.settings import HUB_RANK, HubSettings
+from gala_worker.baselines.hub.settings import HubSettings
 from gala_worker.transport.base import Link, Transport
 from gala_worker.transport.codec import BufferPool, Reassembler, is_finite
 from gala_worker.transport.event_log import EventLog
@@ -71,7 +72,7 @@ class ClientSession(OutboundSession):
         self.outstanding = True
         """Whether parameters are expected. The hub sends the first ones without a request."""
         self._request_due = False
-        self._reassembler = Reassembler[HubHeader](owner.settings.parameters_bytes)
+        self._reassembler = Reassembler[HubHeader](owner.settings.message_bytes)
 
     def request_parameters(self) -> None:
         """Request parameters unless a request is outstanding. Call on either thread, under the owner's lock."""
@@ -188,7 +189,7 @@ class ClientConnection:
         self.lost = 0
         """The number of contributions dropped because the hub restarted."""
         self.event_log = EventLog(log)
-        self.buffers = BufferPool(settings.parameters_bytes, settings.precision, pinned=pinned)
+        self.buffers = BufferPool(settings.message_bytes, settings.precision, pinned=pinned)
         self._transport = transport
         self._uploads: list[HubMessage] = []
         """The contributions that the hub's learner has not taken yet."""

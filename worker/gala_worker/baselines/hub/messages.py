@@ -6,12 +6,14 @@ import enum
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, NamedTuple
+from typing import ClassVar, Final, NamedTuple
 
 from gala_worker.transport.codec import split
 from gala_worker.transport.messages import BaseChunk, Leave, Progress, Reason, Refusal
 from gala_worker.transport.stats import EdgeCounters
 
+HUB_RANK: Final = 0
+"""The rank that holds the parameters."""
 MAX_UNPROCESSED: Final = 2
 """An actor's credit: the limit on its contributions that are in transit or queued at the hub."""
 
@@ -36,6 +38,7 @@ class HubHello:
     precision: int
     """A `Precision` value; not validated when decoded."""
     contribution_bytes: int
+    receiver: ClassVar[int] = HUB_RANK
 
 
 @dataclass(frozen=True, slots=True)

@@ -66,7 +66,7 @@ class HubServer:
         """
         self._transport = transport or GrpcTransport(loop, wire=WIRE, tls=tls)
         settings = HubSettings(plan, identity, contribution_bytes)
-        self._buffers = BufferPool(settings.parameters_bytes, settings.precision, pinned=pinned)
+        self._buffers = BufferPool(settings.message_bytes, settings.precision, pinned=pinned)
         self._registry = ClientRegistry(settings, transport=self._transport, inspect=inspect)
         self._finished = False
         self._started = False

@@ -2,33 +2,21 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any
 
 from gala.plan import RunPlan
-from gala_worker.baselines.hub.messages import HubHello
-from gala_worker.transport.membership import HEARTBEATS_PER_TIMEOUT, MAX_HEARTBEAT_SECONDS, Identity
-from gala_worker.transport.messages import Precision, Reason
-
-HUB_RANK: Final = 0
-"""The rank that holds the parameters."""
+from gala_worker.baselines.hub.messages import HUB_RANK, HubHello
+from gala_worker.transport.membership import Identity, Membership
+from gala_worker.transport.messages import Reason
 
 
-class HubSettings:
-    """The hub settings that one plan gives one rank."""
+class HubSettings(Membership):
+    """The hub settings that one plan gives one rank. Its `message_bytes` are those of the parameters."""
 
     def __init__(self, plan: RunPlan, identity: Identity, contribution_bytes: int) -> None:
-        self.plan = plan
-        self.identity = identity
+        super().__init__(plan, identity)
         self.contribution_bytes = contribution_bytes
-        self.timeout: float = plan.spec.gossip.peer_timeout_seconds
-        self.heartbeat = min(self.timeout / HEARTBEATS_PER_TIMEOUT, MAX_HEARTBEAT_SECONDS)
-        self.precision = Precision[plan.spec.gossip.precision.upper()]
         self.actors = tuple(sorted(rank for rank in plan.ranks if rank != HUB_RANK))
-
-    @property
-    def parameters_bytes(self) -> int:
-        """The payload size of every parameters message in this run."""
-        return self.identity.num_elements * self.precision.itemsize
 
     @property
     def address(self) -> str:
@@ -48,25 +36,7 @@ class HubSettings:
             contribution_bytes=self.contribution_bytes,
         )
 
-    def member_rank(self, hello: HubHello) -> int | None:
-        """Return the sender's rank if it is an actor of this run, else None: its rank is not trusted."""
-        return hello.rank if hello.run_uid == self.plan.run_uid and hello.rank in self.actors else None
-
-    def check_hello(self, hello: HubHello) -> Reason | None:
-        """Return the reason to refuse this hello, or None to accept it."""
-        if hello.run_uid != self.plan.run_uid:
-            return Reason.WRONG_RUN
-        if hello.epoch < self.plan.epoch:
-            return Reason.STALE_EPOCH
-        if hello.rank not in self.actors:
-            return Reason.NOT_MY_PEER
-        expected = self.hello()
-        if (hello.schema_hash, hello.num_elements, hello.contribution_bytes) != (
-            expected.schema_hash,
-            expected.num_elements,
-            expected.contribution_bytes,
-        ):
-            return Reason.WRONG_SCHEMA
-        if hello.precision != self.precision:
-            return Reason.WRONG_PRECISION
-        return None
+    def check_hello(self, hello: Any) -> Reason | None:
+        """Return the reason to refuse an actor's `HubHello`, or None to accept it."""
+        is_other_size = hello.contribution_bytes != self.contribution_bytes
+        return super().check_hello(hello) or (Reason.WRONG_SCHEMA if is_other_size else None)
