@@ -78,7 +78,7 @@ def test_colour_frames_are_stacked_as_channels() -> None:
 @pytest.mark.slow
 def test_a_random_frame_skip_is_recorded_and_reaches_the_time_limit() -> None:
     kwargs = {"max_num_frames_per_episode": 120, "noop_max": 0}
-    simulator, source = make_rendered_simulator(Environment.model_validate({"id": "Pong-ram-v4", "kwargs": kwargs}))
+    simulator = source = make_rendered_simulator(Environment.model_validate({"id": "Pong-ram-v4", "kwargs": kwargs}))
     simulator.reset(0)
     transitions = [simulator.step(np.zeros(1, np.int64)) for _ in range(61)]
     (episode,) = simulator.pop_episodes()

@@ -18,6 +18,7 @@ from gala.spec import Environment, RunSpec
 from gala_worker.environments import make_simulators
 from gala_worker.environments.check import check_environment
 from gala_worker.environments.creation import connections, registry
+from gala_worker.environments.creation.lookup import find_spec
 from gala_worker.environments.creation.readiness import allow_waiting
 from gala_worker.environments.pool import process
 from gala_worker.environments.pool.process import Limits
@@ -282,5 +283,5 @@ def test_a_server_that_a_module_connects_to_at_its_import_is_the_trainings(stack
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(connections, "_servers", {})
     stack.callback(sys.modules.pop, "early_client")
-    registry.check_id("early_client:World")
+    find_spec("early_client:World")
     assert connections.list_servers() == {f"127.0.0.1:{port}": False}

@@ -363,7 +363,7 @@ class PaintingVector(SyncVectorEnv):
 )
 def test_an_environment_without_a_render_mode_parameter_is_recorded(mine, creator, kwargs) -> None:
     mine.Env = creator
-    simulator, source = make_rendered_simulator(describe(**kwargs))
+    simulator = source = make_rendered_simulator(describe(**kwargs))
     simulator.reset(0)
     step(simulator, 2)
     assert source.frame().tolist() == np.full((4, 6, 3), 2).tolist()

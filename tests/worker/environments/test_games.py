@@ -122,7 +122,7 @@ def test_attributes_are_set_in_the_game_behind_its_wrappers(mine) -> None:
 
 
 def test_a_game_is_recorded() -> None:
-    simulator, source = make_rendered_simulator(describe(ECHO))
+    simulator = source = make_rendered_simulator(describe(ECHO))
     with closing(simulator):
         simulator.reset(0)
         simulator.step(np.zeros(2, np.int64))

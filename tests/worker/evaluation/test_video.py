@@ -122,7 +122,7 @@ def test_a_long_episode_is_recorded_up_to_the_limit(tmp_path: Path, monkeypatch:
 def test_atari_is_recorded_in_colour_and_matches_the_policys_episode() -> None:
     """With sticky actions, two emulators that did not share their RNG would soon diverge."""
     made = make_spec("ALE/Pong-v5", preset="modern")
-    simulators, camera = make_rendered_simulator(made.environment)
+    simulators = camera = make_rendered_simulator(made.environment)
     actions = np.random.default_rng(0)
     simulators.reset(5)
     for _ in range(150):
@@ -152,7 +152,7 @@ def test_a_recording_process_can_be_terminated() -> None:
 
 @pytest.mark.filterwarnings("ignore:.*render")
 def test_without_rendering_the_image_observation_is_recorded() -> None:
-    simulator, camera = make_rendered_simulator(make_spec("signposts:Signposts-v0").environment)
+    simulator = camera = make_rendered_simulator(make_spec("signposts:Signposts-v0").environment)
     assert isinstance(simulator.observation_space, PackedSpace)
     seen = simulator.reset(3)[0]
     image = camera.frame()

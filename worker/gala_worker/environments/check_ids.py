@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterable
 
 from gala.errors import SimulatorError
-from gala_worker.environments.creation.registry import check_id
+from gala_worker.environments.creation.lookup import find_spec
 from gala_worker.system.lifecycle.slow_imports import exit_now
 from gala_worker.system.user_code import user_program
 
@@ -20,7 +20,7 @@ def find_errors(environment_ids: Iterable[str]) -> dict[str, str]:
     errors = {}
     for environment_id in environment_ids:
         try:
-            check_id(environment_id)
+            find_spec(environment_id)
         except SimulatorError as error:
             errors[environment_id] = str(error)
     return errors

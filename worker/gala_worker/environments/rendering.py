@@ -6,7 +6,7 @@ import os
 import warnings
 from contextlib import suppress
 from itertools import chain
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
@@ -16,7 +16,7 @@ from gala.spec import Environment
 from gala_worker.environments.atari import atari_ids
 from gala_worker.environments.atari import simulators as atari
 from gala_worker.environments.attributes import iter_layers
-from gala_worker.environments.base import Flags, Observations, Simulators, Transition
+from gala_worker.environments.base import Flags, Observations, Transition
 from gala_worker.environments.creation.registry import MODE_KEY
 from gala_worker.environments.factory import is_native_atari
 from gala_worker.environments.spaces.tensors import to_host
@@ -25,28 +25,6 @@ from gala_worker.environments.vector import VectorSimulators
 Frame = npt.NDArray[np.uint8]
 """[H, W, 3]"""
 DEFAULT_FRAMES_PER_SECOND: Final = 30.0
-
-
-class FrameSource(Protocol):
-    """A source of video frames of one simulator."""
-
-    frames_per_second: float
-    """The rate at which one frame per step plays in real time."""
-
-    def frame(self) -> Frame:
-        """Return the simulator's current frame as a new array."""
-
-
-def make_rendered_simulator(environment: Environment, *, raw: bool = False) -> tuple[Simulators, FrameSource]:
-    """Create a simulator that plays full episodes, and its frame source. Closing the simulator closes both.
-
-    Raises:
-        SimulatorError: the environment cannot be created, or provides no frames.
-    """
-    if is_native_atari(environment):
-        atari_simulators = _RenderedAtari(environment)
-        return atari_simulators, atari_simulators
-    return _make_rendered(environment, raw)
 
 
 class _RenderedAtari(atari.AtariSimulators):
@@ -58,7 +36,7 @@ class _RenderedAtari(atari.AtariSimulators):
 
     def __init__(self, environment: Environment) -> None:
         super().__init__(environment, 1, threads=1, for_evaluation=True)
-        rom, options = atari_ids.resolve_rom(environment.id), atari.resolve_options(environment)
+        rom, options = atari_ids.parse_id(environment.id).rom, atari.resolve_options(environment)
         in_python = atari.needs_python(options)
         options.pop("obs_type", None)
         options |= {"grayscale": False, "stack_num": 1, "img_height": 210, "img_width": 160}
@@ -154,8 +132,18 @@ class _RenderedObservations(VectorSimulators):
         return image
 
 
-def _make_rendered(environment: Environment, raw: bool) -> tuple[Simulators, FrameSource]:
-    """Try the sources of frames in turn. Only one instance of the environment exists at a time."""
+def make_rendered_simulator(
+    environment: Environment, *, raw: bool = False
+) -> _RenderedAtari | _RenderedVector | _RenderedObservations:
+    """Create a simulator that plays full episodes, and gives its `frame()`; at `frames_per_second` in real time.
+
+    The sources of frames are tried in turn. Only one instance of the environment exists at a time.
+
+    Raises:
+        SimulatorError: the environment cannot be created, or provides no frames.
+    """
+    if is_native_atari(environment):
+        return _RenderedAtari(environment)
     problem = ""
     for passes_mode in (True, False):
         rendered = None
@@ -163,7 +151,7 @@ def _make_rendered(environment: Environment, raw: bool) -> tuple[Simulators, Fra
             rendered = _RenderedVector(environment, passes_mode=passes_mode, raw=raw)
             rendered.reset(0)
             rendered.frame()
-            return rendered, rendered
+            return rendered
         except Exception as error:  # custom code, which may lack an optional dependency
             problem = (str(error) or problem or type(error).__name__) if rendered or not problem else problem
             if rendered is not None:
@@ -178,4 +166,4 @@ def _make_rendered(environment: Environment, raw: bool) -> tuple[Simulators, Fra
             f"{environment.id} cannot be recorded: its render mode rgb_array does not work: {problem}; "
             "return a uint8 array [H, W, 3] from render()"
         ) from None
-    return fallback, fallback
+    return fallback

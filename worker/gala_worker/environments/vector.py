@@ -39,10 +39,9 @@ from gala_worker.environments.creation.registry import (
 )
 from gala_worker.environments.creation.serial import SerialVectorEnv
 from gala_worker.environments.infos import NUMBERS_KEY, SUCCESS_KEYS
-from gala_worker.environments.spaces.actions import Adapter, count_mask_flags
+from gala_worker.environments.spaces.actions import count_mask_flags
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.masks import MASK_KEY, Masks
-from gala_worker.environments.spaces.observations import MAX_ONE_HOT
 from gala_worker.environments.spaces.rewards import narrow_rewards
 from gala_worker.environments.spaces.tensors import DeviceAdapter, find_device, map_leaves, to_host, upload
 from gala_worker.system.lifecycle import stop_signals
@@ -52,7 +51,6 @@ from gala_worker.system.user_code.user_modules import disable_jax_preallocation
 if TYPE_CHECKING:
     from torch import Tensor
 
-__all__ = ["MAX_ONE_HOT", "Adapter", "VectorSimulators"]
 
 EPISODES_BEFORE_WARNING: Final = 10
 """The number of episodes after which an info key that none of them had is reported."""

@@ -79,12 +79,12 @@ def record_video(policy: ActorCritic, spec: RunSpec, path: Path, *, mode: Mode, 
 
 def _record(policy: ActorCritic, spec: RunSpec, path: Path, *, mode: Mode, seed: int) -> Video:
     environment_id = spec.environment.id
-    simulators, camera = make_rendered_simulator(spec.evaluation_environment, raw=spec.policy.needs_raw_rows)
+    simulators = make_rendered_simulator(spec.evaluation_environment, raw=spec.policy.needs_raw_rows)
     stop = threading.Event()
     num_frames = 0
     with ExitStack() as resources:
         resources.enter_context(closing(simulators))
-        rate = camera.frames_per_second
+        rate = simulators.frames_per_second
         make_writer = GifWriter if path.suffix.lower() == ".gif" else Mp4Writer
         writer = resources.enter_context(closing(make_writer(path, rate)))
 
@@ -92,7 +92,7 @@ def _record(policy: ActorCritic, spec: RunSpec, path: Path, *, mode: Mode, seed:
             nonlocal num_frames
             num_frames += 1
             writer.add(
-                add_caption(camera.frame(), f"{environment_id}   score {progress.score:g}   step {progress.steps}")
+                add_caption(simulators.frame(), f"{environment_id}   score {progress.score:g}   step {progress.steps}")
             )
             if num_frames >= MAX_SECONDS * rate:
                 stop.set()

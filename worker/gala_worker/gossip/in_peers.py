@@ -160,7 +160,7 @@ class ReceiverSession(InboundSession[Frame]):
             case Leave():
                 self.finished = True
                 self._peer_state.merge_leave(frame)
-                self._owner.on_sender_left(edge, frame.why)
+                self._owner.mark_gone(edge, frame.why.name.lower())
             case _:
                 raise MessageError(f"unexpected {type(frame).__name__} frame from a sender")
 
@@ -236,7 +236,7 @@ class ReceiverSession(InboundSession[Frame]):
                 version, Reason.NOT_FINITE
             )  # before `_done`, or the other thread might send a plain Ack
             self._done = version
-            self._owner.on_message_refused(edge, Reason.NOT_FINITE, f"message {version} is not finite")
+            self._peer_state.refuse(Reason.NOT_FINITE, edge.rank, f"message {version} is not finite")
             self.link.wake()
             return
         edge.counters.messages += 1
@@ -258,7 +258,8 @@ class ReceiverSession(InboundSession[Frame]):
             if edge.session is not self:
                 return  # the stream has just ended
             edge.inbox.deliver(received)
-        self._owner.on_message(edge, now)
+            edge.valid_at = now
+            self._peer_state.lock.notify_all()
 
     def _message_done(self, version: int) -> None:
         """Acknowledge a message; see `ReceivedMessage.done`. Called on either thread, under `PeerState.lock`."""
@@ -273,7 +274,7 @@ class ReceiverSession(InboundSession[Frame]):
     def _on_malformed(self, problem: str) -> None:
         if self.edge is not None:
             self.edge.counters.refused += 1
-        self._owner.on_message_refused(self.edge, Reason.MALFORMED, problem)
+        self._peer_state.refuse(Reason.MALFORMED, None if self.edge is None else self.edge.rank, problem)
 
     def ended(self, now: float, why: str) -> None:
         """Release any partly received message and notify the owner."""
@@ -353,29 +354,16 @@ class InPeers(Acceptor[ReceiverSession]):
         incarnation, epoch = state.identity.incarnation, state.plan.epoch
         return Welcome(state.plan.run_uid, state.rank, incarnation, epoch, state.progress(), edge.accepted, sees_memory)
 
-    def on_message(self, edge: InEdge, now: float) -> None:
-        """Record a valid message and wake the learner if it is waiting."""
-        with self.peer_state.lock:
-            edge.valid_at = now
-            self.peer_state.lock.notify_all()
-
-    def on_message_refused(self, edge: InEdge | None, reason: Reason, text: str) -> None:
-        """Count a refused message and log it, rate-limited."""
-        self.peer_state.refuse(reason, None if edge is None else edge.rank, text)
-
-    def on_sender_left(self, edge: InEdge, why: Leaving) -> None:
-        """Handle an in-peer's leave message: stop waiting for that peer."""
-        self._mark_gone(edge, why.name.lower())
-
     def on_session_ended(self, session: ReceiverSession, now: float, why: str) -> None:
         """Handle the closing of an inbound stream by either side."""
         self.sessions.discard(session)
         edge = session.edge
         if edge is not None and edge.session is session:
             # A sender that has found a nearer peer during the handshake drops the stream without a leave message.
-            self._mark_gone(edge, why if session.is_confirmed or why == "silent" else Leaving.REKNIT.name.lower())
+            self.mark_gone(edge, why if session.is_confirmed or why == "silent" else Leaving.REKNIT.name.lower())
 
-    def _mark_gone(self, edge: InEdge, why: str) -> None:
+    def mark_gone(self, edge: InEdge, why: str) -> None:
+        """Stop waiting for an in-peer that has left or is lost."""
         state, now = self.peer_state, self.peer_state.now()
         with state.lock:
             edge.session, edge.ended_at = None, now

@@ -270,7 +270,7 @@ class SenderSession(OutboundSession):
 
     def reject(self, problem: str) -> None:
         """Abort the stream after an invalid reply. The owner reconnects later."""
-        self._owner.on_malformed(self, problem)
+        self._peer_state.refuse(Reason.MALFORMED, self.rank, f"invalid reply: {problem}")  # by this rank, not the peer
         self.abort()
 
     def abort(self) -> None:
@@ -345,12 +345,7 @@ class OutPeers:
             edge.incarnation, edge.seen_at = incarnation, now
         if edge.session is not None and self.is_outdated(edge.session, now):
             edge.session.abort()
-        self.retry_now(rank)
-
-    def retry_now(self, rank: int) -> None:
-        """Skip the back-off for an unreachable rank that has just shown that it is alive."""
-        edge = self.edges.get(rank)
-        if edge is not None and edge.gone:
+        if edge.gone:  # it has just shown that it is alive
             edge.backoff.reset()
 
     # ---------------------------------------------------------------- for the sessions
@@ -379,10 +374,6 @@ class OutPeers:
         self.peer_state.event_log.record_refusal(refusal.reason.name, session.rank, text, now, direction="out")
         if refusal.reason is Reason.STALE_INCARNATION:
             self.peer_state.on_superseded(session.rank)
-
-    def on_malformed(self, session: SenderSession, problem: str) -> None:
-        """Record an out-peer's invalid reply. It counts as a refusal by this rank, not by the out-peer."""
-        self.peer_state.refuse(Reason.MALFORMED, session.rank, f"invalid reply: {problem}")
 
     def on_receiver_left(self, session: SenderSession, why: Leaving) -> None:
         """Handle an out-peer's leave message: switch to its successor immediately."""

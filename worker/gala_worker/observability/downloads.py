@@ -65,9 +65,6 @@ async def read_chunks(path: Path, num_bytes: int) -> AsyncGenerator[bytes, None]
 
 
 def _entry(name: str, path: Path) -> dict[str, Any]:
-    digest, size = hashlib.sha256(), 0
     with path.open("rb") as file:
-        while chunk := file.read(_CHUNK_BYTES):
-            digest.update(chunk)
-            size += len(chunk)
-    return {"path": name, "bytes": size, "sha256": digest.hexdigest()}
+        digest = hashlib.file_digest(file, "sha256")
+        return {"path": name, "bytes": file.tell(), "sha256": digest.hexdigest()}

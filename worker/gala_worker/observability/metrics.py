@@ -21,7 +21,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import numpy as np
 import torch
@@ -165,16 +165,6 @@ class MetricsWriter:
                 sink.close()
 
 
-class Sink(Protocol):
-    """A destination for records. Used by one thread."""
-
-    def write(self, record: Mapping[str, Any]) -> None:
-        """Pass `record` to the operating system before returning."""
-
-    def close(self) -> None:
-        """Close the destination."""
-
-
 class JsonLines:
     """A file with one JSON object a line. Opening it removes an unfinished last line, as a kill may leave."""
 
@@ -208,10 +198,10 @@ class JsonLines:
 class _GuardedSink:
     """A sink that is opened lazily and reopened after a failure. Consecutive failures are logged once."""
 
-    def __init__(self, name: str, make: Callable[[], Sink]) -> None:
+    def __init__(self, name: str, make: Callable[[], JsonLines | EventFile]) -> None:
         self._name = name
         self._make = make
-        self._sink: Sink | None = None
+        self._sink: JsonLines | EventFile | None = None
         self.error = ""
         """The first of the consecutive failures; empty after a success."""
 

@@ -42,11 +42,6 @@ def is_atari(environment_id: str) -> bool:
     return _namespace(environment_id) == "ALE" or _match(environment_id) is not None
 
 
-def resolve_rom(environment_id: str) -> str:
-    """Return the ROM name, such as `space_invaders` for `ALE/SpaceInvaders-v5`. Raises as `parse_id` does."""
-    return parse_id(environment_id).rom
-
-
 def parse_id(environment_id: str) -> AtariId:
     """Return the ROM and the rules of an id. One without a version means the newest of its family.
 

@@ -77,7 +77,7 @@ class AtariSimulators(WithoutAttributes):
     """B emulators of one Atari ROM. Implements `Simulators`."""
 
     def __init__(self, environment: Environment, num: int, *, threads: int, for_evaluation: bool = False) -> None:
-        rom, options = atari_ids.resolve_rom(environment.id), resolve_options(environment)
+        rom, options = atari_ids.parse_id(environment.id).rom, resolve_options(environment)
         for field in environment.info_fields:
             notify(f"spec.environment.{field}: ignored, because {environment.id} gives no info", source=__name__)
         self._env: AtariVectorEnv | EmulatorPool | None

@@ -249,11 +249,6 @@ def make_env(environment: Environment) -> gymnasium.Env[Any, Any]:
             return add_controller(env, environment)
 
 
-def check_id(environment_id: str) -> None:
-    """Raise SimulatorError if the id is unknown. It creates nothing, and imports only a module that the id names."""
-    find_spec(environment_id)
-
-
 @contextmanager
 def _translate_creation_errors(environment: Environment, note: str = "") -> Iterator[None]:
     try:
