@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 import torch
 
+from doubles.fleet import small_plan
 from gala.formats import diagnostics as names
 from gala.report.read import read_run
 from gala.spec import parse
@@ -30,12 +31,19 @@ def mixing(
 
 
 def recorder(
-    run_dir: Path, *, rank: int = 0, incarnation: int = 7, every: int = 2, **options: object
+    run_dir: Path,
+    *,
+    incarnation: int = 7,
+    every: int = 2,
+    max_snapshots: int = 200,
+    mixing: str = "average",
+    rank: int = 0,
 ) -> DiagnosticsRecorder:
-    directory = run_dir / f"learner-{rank}" / names.DIRECTORY
+    spec = small_plan(learners=2, gossip={"mixing": mixing}).spec
+    settings = spec.diagnostics.model_copy(update={"every_updates": every, "max_snapshots": max_snapshots})
     return DiagnosticsRecorder(
-        directory, rank=rank, incarnation=incarnation, every_updates=every, num_parameters=3, **options
-    )  # type: ignore[arg-type]
+        spec.model_copy(update={"diagnostics": settings}), run_dir / f"learner-{rank}", rank, incarnation
+    )
 
 
 def snapshots(directory: Path) -> list[int]:
@@ -199,7 +207,7 @@ def test_a_run_without_diagnostics_has_none(tmp_path: Path) -> None:
         }
         return parse(document).spec
 
-    options = {"rank": 0, "incarnation": 1, "num_parameters": 3}
+    options = {"rank": 0, "incarnation": 1}
     assert open_diagnostics(spec(), tmp_path, **options) is None  # type: ignore[arg-type]
     on = open_diagnostics(spec(everyUpdates=5), tmp_path, **options)  # type: ignore[arg-type]
     assert on is not None

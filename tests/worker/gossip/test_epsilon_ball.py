@@ -13,7 +13,6 @@ import torch
 
 from doubles.fleet import Fleet, FleetLearner, small_plan
 from gala import names
-from gala.formats.diagnostics import DIRECTORY
 from gala.report.read import read_run
 from gala.studies.analysis.propagation import UpdateWeights, propagate
 from gala.studies.analysis.radius import EpsilonBall, compute_epsilon_ball
@@ -43,12 +42,10 @@ class Recorded:
     def begin(self, learner: FleetLearner, version: int, state: torch.Tensor) -> None:
         learner.updates = version
         learner.vector.copy_(state)
+        spec = self.fleet.plan.spec
+        spec = spec.model_copy(update={"diagnostics": spec.diagnostics.model_copy(update={"every_updates": 4})})
         diagnostics = DiagnosticsRecorder(
-            self.run_dir / f"learner-{learner.rank}" / DIRECTORY,
-            rank=learner.rank,
-            incarnation=learner.incarnation,
-            every_updates=4,
-            num_parameters=P,
+            spec, self.run_dir / f"learner-{learner.rank}", learner.rank, learner.incarnation
         )
         diagnostics.start(version, learner.vector[:P])
         self.recorders[learner.rank] = diagnostics

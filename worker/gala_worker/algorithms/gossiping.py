@@ -31,7 +31,7 @@ class GossipAlgorithm(Algorithm):
 
     def __init__(self, setup: Setup) -> None:
         super().__init__(setup)
-        flat, identity = setup.flat, {"incarnation": setup.incarnation, "num_parameters": len(setup.flat.trainable)}
+        flat, incarnation = setup.flat, setup.incarnation
         if flat.schema.frozen:  # a state has them, unlike a message
             self.max_state_bytes = MAX_STATE_BYTES
         self._peer = GossipPeer(
@@ -42,9 +42,12 @@ class GossipAlgorithm(Algorithm):
             transport=GrpcTransport(setup.loop, tls=setup.tls),
             pinned=setup.device.type == "cuda",
             on_superseded=lambda peer: setup.on_superseded(f"rank {peer} is connected to it"),
-            **identity,
+            incarnation=incarnation,
+            num_parameters=len(flat.trainable),
         )
-        self._diagnostics = open_diagnostics(setup.plan.spec, setup.learner_dir, rank=setup.me.rank, **identity)
+        self._diagnostics = open_diagnostics(
+            setup.plan.spec, setup.learner_dir, rank=setup.me.rank, incarnation=incarnation
+        )
         self._isolation = Isolation()
         self._ring: Ring | None = None
         self._resumes = False

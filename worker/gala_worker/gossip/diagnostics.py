@@ -3,7 +3,7 @@
 `gala.formats.diagnostics` defines the file formats, and `gala.report` computes the epsilon-ball and gradient
 correlations from them. Usage in an algorithm (`open_diagnostics` returns None if the run has diagnostics disabled):
 
-    diagnostics = open_diagnostics(spec, learner_dir, rank=..., incarnation=..., num_parameters=P)
+    diagnostics = open_diagnostics(spec, learner_dir, rank=..., incarnation=...)
     if diagnostics: diagnostics.start(counters.updates, flat.trainable)       # once, in begin(), before any update
     while training:
         update = a2c.update(rollout, progress, measure_update=measure or diagnostics is not None)
@@ -62,56 +62,24 @@ WRITE_SECONDS: Final = 1.0
 _SNAPSHOT: Final = re.compile(r"snapshot-\d+-(\d{12,})\.safetensors")
 
 
-def open_diagnostics(
-    spec: RunSpec, learner_dir: Path, *, rank: int, incarnation: int, num_parameters: int
-) -> DiagnosticsRecorder | None:
+def open_diagnostics(spec: RunSpec, learner_dir: Path, *, rank: int, incarnation: int) -> DiagnosticsRecorder | None:
     """Return a learner's recorder, or None if `spec.diagnostics` is disabled."""
-    every = spec.diagnostics.every_updates
-    if every is None:
-        return None
-    return DiagnosticsRecorder(
-        learner_dir / names.DIRECTORY,
-        rank=rank,
-        incarnation=incarnation,
-        every_updates=every,
-        num_parameters=num_parameters,
-        max_snapshots=spec.diagnostics.max_snapshots,
-        wire=spec.gossip.precision,
-        mixing=spec.gossip.mixing,
-    )
+    return None if spec.diagnostics.every_updates is None else DiagnosticsRecorder(spec, learner_dir, rank, incarnation)
 
 
 class DiagnosticsRecorder:
     """Records the diagnostics of one learner process. Use only on the learner thread."""
 
-    def __init__(
-        self,
-        directory: Path,
-        *,
-        rank: int,
-        incarnation: int,
-        every_updates: int,
-        num_parameters: int,
-        max_snapshots: int = 200,
-        wire: str = "float32",
-        mixing: str = "average",
-    ) -> None:
-        """Set up the recorder without writing anything.
-
-        Args:
-            every_updates: the initial snapshot interval, in versions.
-            num_parameters: P, the number of trainable parameters.
-            max_snapshots: the number of snapshots to keep, over all incarnations of this rank.
-            wire: the message precision, stored in the trace header.
-            mixing: the run's `gossip.mixing`, stored in the trace header.
-        """
-        self._directory = directory
+    def __init__(self, spec: RunSpec, learner_dir: Path, rank: int, incarnation: int) -> None:
+        """Set up the recorder without writing anything."""
+        assert spec.diagnostics.every_updates is not None
+        self._directory = learner_dir / names.DIRECTORY
         self._identity = {"rank": rank, "incarnation": incarnation}
         self._incarnation = incarnation
-        self._num_parameters = num_parameters
-        self._kind = {"wire": wire, "mixing": mixing}
-        self._interval = every_updates
-        self._limit = max_snapshots
+        self._kind = {"wire": spec.gossip.precision, "mixing": spec.gossip.mixing}
+        self._interval = spec.diagnostics.every_updates
+        self._limit = spec.diagnostics.max_snapshots
+        """The number of snapshots to keep, over all incarnations of this rank."""
         self._last = 0
         self._versions: set[int] = set()
         self._lines: list[str] = []
@@ -137,7 +105,7 @@ class DiagnosticsRecorder:
             "format": names.TRACE_FORMAT,
             **self._identity,
             "version": version,
-            "parameters": self._num_parameters,
+            "parameters": len(parameters),
             **self._kind,
         }
         self._lines.append(json.dumps(header) + "\n")

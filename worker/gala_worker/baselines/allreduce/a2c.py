@@ -90,11 +90,7 @@ class SynchronousA2C(Algorithm):
         self._seconds = self._waited = 0.0
         self._events: deque[dict[str, Any]] = deque(maxlen=1000)
         self._diagnostics = open_diagnostics(
-            setup.plan.spec,
-            setup.learner_dir,
-            rank=setup.me.rank,
-            incarnation=setup.incarnation,
-            num_parameters=len(setup.flat.trainable),
+            setup.plan.spec, setup.learner_dir, rank=setup.me.rank, incarnation=setup.incarnation
         )
 
     # ---------------------------------------------------------------- the Algorithm interface
