@@ -57,12 +57,6 @@ def test_a_refusal_names_the_kwargs_as_they_were_given(make: Make) -> None:
         make("GalaCounting-v0", config={"made": 0, "fail": True})
 
 
-@pytest.mark.parametrize(("num", "threads"), [(0, 1), (1, 0)])
-def test_numbers_below_one_are_refused(num: int, threads: int) -> None:
-    with pytest.raises(SimulatorError, match="must be at least 1, got 0"):
-        make_simulators(Environment.model_validate({"id": "GalaCount-v0"}), num, threads=threads)
-
-
 @pytest.mark.parametrize("mode", ["sync", "async", "vector_entry_point"])
 def test_an_environment_that_cannot_be_closed_is_a_warning(
     make: Make, mode: str, caplog: pytest.LogCaptureFixture

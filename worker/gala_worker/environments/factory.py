@@ -49,10 +49,6 @@ def make_simulators(
         SimulatorError: the id or ROM is unknown, the environment rejects a keyword argument, or no policy supports its
             spaces. The message gives the field, the problem and a remedy.
     """
-    if num < 1:
-        raise SimulatorError(f"the number of simulators must be at least 1, got {num}")
-    if threads < 1:
-        raise SimulatorError(f"the number of simulator threads must be at least 1, got {threads}")
     if is_native_atari(environment):
         if environment.controller is not None:
             raise SimulatorError(

@@ -102,7 +102,6 @@ class EvaluationProcess:
         fork: bool = False,
         directory: Path | None = None,
         is_periodic: bool = False,
-        creation_seed: int | None = None,
     ) -> None:
         """Store the settings.
 
@@ -115,17 +114,9 @@ class EvaluationProcess:
             is_periodic: see `EvaluationContext`. Unless it has `spec.evaluation.servers`, it then waits for no server,
                 since one that training occupies may refuse a second client. A custom trainer may then take any time for
                 a score.
-            creation_seed: see `EvaluationContext`.
         """
         self._spec, self._timeout_seconds = spec, math.inf if is_periodic and spec.trainer else HUNG_SECONDS
-        serve = partial(
-            _serve,
-            is_fork=fork,
-            is_periodic=is_periodic,
-            seed=creation_seed,
-            device=device,
-            endless_steps=endless_steps,
-        )
+        serve = partial(_serve, is_fork=fork, is_periodic=is_periodic, device=device, endless_steps=endless_steps)
         options: dict[str, Any] = {"fork": fork, "directory": directory, "import_path": list(sys.path)}
         self._launch = partial(UserCodeChild, serve, spec, threads, **options)
         self._child: UserCodeChild | None = None
@@ -244,14 +235,7 @@ class EvaluationProcess:
 
 
 def _serve(
-    spec: RunSpec,
-    threads: int,
-    earlier: Sequence[Outcome],
-    *,
-    is_fork: bool,
-    is_periodic: bool,
-    seed: int | None,
-    **options: Any,
+    spec: RunSpec, threads: int, earlier: Sequence[Outcome], *, is_fork: bool, is_periodic: bool, **options: Any
 ) -> None:
     """Make the evaluator in the child, and answer requests until the connection is closed."""
     if not is_fork:
@@ -271,7 +255,7 @@ def _serve(
         if waits and spec.trainer is not None:  # it has no scheduler
             stack.enter_context(allow_waiting(find_start_seconds(spec), on_wait))
         with _send_errors():
-            context = EvaluationContext(is_periodic, on_wait, waits, earlier, seed)
+            context = EvaluationContext(is_periodic, on_wait, waits, earlier)
             evaluator = make_standalone_evaluator(spec, spec.evaluation.episodes, context=context, **options)
             send_to_parent((stack.enter_context(evaluator).schema, evaluator.layout))
             while True:

@@ -228,29 +228,3 @@ def test_targets_are_constants_although_their_sources_carry_a_graph() -> None:
     arguments[0].requires_grad_()
     arguments[3].requires_grad_()
     assert not any(tensor.requires_grad for tensor in vtrace(*arguments, discount=DISCOUNT))
-
-
-@pytest.mark.parametrize(
-    ("position", "replacement", "message"),
-    [
-        (0, torch.zeros(8), r"target_log_prob must be \[T, B\]"),
-        (1, torch.zeros(8, 1), r"behaviour_log_prob must be \[T, B\]"),
-        (2, torch.zeros(8), r"rewards must be \[T, B\]"),
-        (2, torch.zeros(8, 3, dtype=torch.float64), "rewards must be float32"),
-        (3, torch.zeros(8, 3), r"values must be \[T \+ 1, B\]"),
-        (4, torch.zeros(8, 1, dtype=torch.bool), "terminated must be bool"),
-        (5, torch.zeros(8, 3), "truncated must be bool"),
-        (6, torch.ones(8, 3), "valid must be bool"),
-    ],
-)
-def test_wrong_shapes_and_types_are_refused(position: int, replacement: Tensor, message: str) -> None:
-    arguments = random_case(0).tensors()
-    arguments[position] = replacement
-    with pytest.raises(ValueError, match=message):
-        vtrace(*arguments, discount=DISCOUNT)
-
-
-@pytest.mark.parametrize("clips", [{"rho_clip": 0.0}, {"c_clip": -1.0}, {"rho_clip": math.nan}])
-def test_non_positive_clips_are_refused(clips: dict[str, float]) -> None:
-    with pytest.raises(ValueError, match="clips must be"):
-        run(random_case(0), **clips)

@@ -54,13 +54,7 @@ def vtrace(
 
     Shapes: target_log_prob (pi), behaviour_log_prob (mu), rewards float32 [T, B]; terminated, truncated, valid bool
     [T, B]; values float32 [T + 1, B]. The clips must be positive; `math.inf` disables one.
-
-    Raises:
-        ValueError: a shape, dtype or clip is invalid.
     """
-    _check(target_log_prob, behaviour_log_prob, rewards, values, terminated, truncated, valid)
-    if not (rho_clip > 0 and c_clip > 0):
-        raise ValueError(f"clips must be greater than 0, got {rho_clip} and {c_clip}")
     zero = rewards.new_zeros(())
     # At invalid entries, a log-ratio of -inf gives rho = c = 0 and replaces any NaN.
     ratios = torch.where(valid, target_log_prob - behaviour_log_prob, -torch.inf).exp()
@@ -78,28 +72,3 @@ def vtrace(
     targets = torch.where(valid, values[:-1] + gains[:-1], zero)
     advantages = errors + rhos * discount * torch.where(is_cut, zero, gains[1:])
     return VTrace(targets, advantages, rhos)
-
-
-def _check(
-    target_log_prob: Tensor, behaviour_log_prob: Tensor, rewards: Tensor, values: Tensor, *flags: Tensor
-) -> None:
-    if rewards.ndim != 2 or len(rewards) < 1:
-        raise ValueError(f"rewards must be [T, B] with T >= 1, got {list(rewards.shape)}")
-    steps, simulators = rewards.shape
-    numbers = {
-        "target_log_prob": (target_log_prob, steps),
-        "behaviour_log_prob": (behaviour_log_prob, steps),
-        "rewards": (rewards, steps),
-        "values": (values, steps + 1),
-    }
-    for name, (tensor, rows) in numbers.items():
-        if tensor.shape != (rows, simulators):
-            rule = "[T, B]" if rows == steps else "[T + 1, B]"
-            raise ValueError(f"{name} must be {rule} = {[rows, simulators]}, got {list(tensor.shape)}")
-        if tensor.dtype != torch.float32:
-            raise ValueError(f"{name} must be float32, got {tensor.dtype}")
-    for name, tensor in zip(("terminated", "truncated", "valid"), flags, strict=True):
-        if tensor.shape != rewards.shape or tensor.dtype != torch.bool:
-            raise ValueError(
-                f"{name} must be bool [T, B] = {[steps, simulators]}, got {tensor.dtype} {list(tensor.shape)}"
-            )
