@@ -9,8 +9,11 @@ import torch
 
 from doubles.fleet import small_plan
 from gala.plan import RunPlan
-from gala_worker.baselines.hub import Contribution, HubClient, HubServer, Identity
+from gala_worker.baselines.hub.client import HubClient
+from gala_worker.baselines.hub.contributions import Contribution
+from gala_worker.baselines.hub.server import HubServer
 from gala_worker.system.network.loop_thread import LoopThread
+from gala_worker.transport.membership import Identity
 from gala_worker.transport.stats import EdgeStats
 from ports import hold_port
 from waiting import PATIENCE_SECONDS

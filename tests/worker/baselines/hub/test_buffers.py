@@ -8,11 +8,11 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gala_worker.baselines.hub.client_registry import ActorRecord
 from gala_worker.baselines.hub.contributions import Contribution, ContributionQueue
 from gala_worker.baselines.hub.messages import (
     MAX_UNPROCESSED,
 )
+from gala_worker.baselines.hub.server import ActorRecord
 from gala_worker.transport.codec import BufferPool, as_bytes
 
 # ------------------------------------------------------------------ queue order

@@ -8,8 +8,8 @@ import threading
 import pytest
 
 from gala.errors import GossipError
-from gala_worker.baselines.hub import HubServer
 from gala_worker.baselines.hub.messages import MAX_UNPROCESSED
+from gala_worker.baselines.hub.server import HubServer
 from gala_worker.transport.messages import CHUNK_BYTES
 from hub_group import SIZE, edges, take
 from waiting import PATIENCE_SECONDS, eventually
@@ -27,7 +27,7 @@ def test_the_final_parameters_reach_all_actors_before_the_hub_closes(hub_group):
     for client in clients:
         assert client.latest().header.version == 9
         assert client.finished
-        assert client.progress() == {1: 90}
+        assert client.progress == {1: 90}
 
 
 def test_the_closing_hub_waits_for_a_disconnected_actor(hub_group):
@@ -60,7 +60,7 @@ def test_a_restarted_hub_is_adopted_at_a_lower_version_and_old_contributions_are
     assert edges(client, "out")[0].replaced == 3
     second = client.latest(PATIENCE_SECONDS)
     assert (second.header.version, second.server_incarnation != first.server_incarnation) == (60, True)
-    assert client.progress() == {1: 600}
+    assert client.progress == {1: 600}
     assert made.push(client, 4, version=60)
     assert take(back).steps == 4
     assert back.take(0.05) is None
@@ -70,7 +70,7 @@ def test_a_restarted_hub_is_adopted_at_a_lower_version_and_old_contributions_are
 def test_a_hub_that_starts_after_its_actors_is_not_reported_as_gone(hub_group):
     made = hub_group()
     client = made.actor(1)
-    eventually(lambda: client._connection._backoff._failures >= 2)
+    eventually(lambda: client._backoff._failures >= 2)
     made.hub()
     eventually(lambda: client.connected)
     assert client.events() == []
@@ -85,7 +85,7 @@ def test_after_a_broken_stream_every_contribution_arrives_once_and_in_order(hub_
         for _ in range(MAX_UNPROCESSED):
             number += 1
             assert made.push(client, number)
-        session = client._connection.session
+        session = client.session
         if session is not None:
             client._transport.call_soon(session.link.abort)
         for _ in range(MAX_UNPROCESSED):
@@ -130,9 +130,9 @@ def test_the_end_of_a_replaced_stream_does_not_touch_the_newer_one(hub_group):
     made = hub_group()
     server, older = made.hub(), made.actor(1, incarnation=7)
     eventually(lambda: older.connected)
-    replaced = server._registry.actors[1].session
+    replaced = server.actors[1].session
     newer = made.actor(1, incarnation=8)
-    eventually(lambda: newer.connected and replaced not in server._registry.sessions)
+    eventually(lambda: newer.connected and replaced not in server.sessions)
     assert server.stats().in_peers == (1,)
     for number in range(1, 2 * MAX_UNPROCESSED):  # more than it has credit for at a time
         assert made.push(newer, number)
@@ -144,9 +144,9 @@ def test_an_actor_that_left_and_returned_is_waited_for_at_the_end(hub_group):
     server, client = made.hub(), made.actor(1)
     eventually(lambda: client.connected)
     client.close()
-    eventually(lambda: server._registry.remaining_actors() == set())
+    eventually(lambda: server.remaining_actors() == set())
     made.actor(1)
-    eventually(lambda: server._registry.remaining_actors() == {1})
+    eventually(lambda: server.remaining_actors() == {1})
 
 
 def test_a_newer_plan_brings_actors_and_takes_them_away(hub_group):
@@ -172,13 +172,13 @@ def test_a_newer_plan_does_not_touch_the_stream_of_an_actor_that_stays(hub_group
     made = hub_group()
     server, client = made.hub(), made.actor(1)
     eventually(lambda: client.connected)
-    session = client._connection.session
+    session = client.session
     for end in (server, client):
         end.set_plan(made.make_plan(3, epoch=1))
-    eventually(lambda: client._connection.settings.plan.epoch == 1)
+    eventually(lambda: client.settings.plan.epoch == 1)
     assert made.push(client, 1)
     assert take(server).steps == 1
-    assert client._connection.session is session
+    assert client.session is session
     assert not session.is_leaving
 
 

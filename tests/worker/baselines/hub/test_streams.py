@@ -142,13 +142,13 @@ def test_an_actor_that_asks_for_nothing_gets_nothing_but_the_end(hub_group):
 def test_an_actor_receives_progress_without_requesting_parameters(hub_group):
     made = hub_group()
     server, client = made.hub(), made.actor(1)
-    eventually(lambda: client.has_new_parameters)
+    eventually(lambda: client.ready is not None)
     made.publish(server, 2)
-    eventually(lambda: client.progress() == {1: 20})
+    eventually(lambda: client.progress == {1: 20})
     made.publish(server, 3)
     server.close()
     eventually(lambda: not client.connected and client.stats().in_peers == ())
-    assert client.progress() == {1: 30}
+    assert client.progress == {1: 30}
 
 
 def test_an_actor_that_leaves_is_reported_as_gone_once(hub_group):
@@ -175,7 +175,7 @@ def test_parameters_travel_when_they_are_published_and_not_with_the_next_heartbe
     server, client = made.hub(), made.actor(1)
     assert client.latest(PATIENCE_SECONDS).header.version == 1
     client.request()
-    eventually(lambda: server._registry.actors[1].session.wants_parameters)
+    eventually(lambda: server.actors[1].session.wants_parameters)
     made.publish(server, 2)
     assert client.latest(PATIENCE_SECONDS).header.version == 2
 
@@ -183,8 +183,8 @@ def test_parameters_travel_when_they_are_published_and_not_with_the_next_heartbe
 def test_only_the_final_parameters_wake_sessions_without_a_request(hub_group, monkeypatch):
     made = hub_group()
     server, client = made.hub(), made.actor(1)
-    eventually(lambda: client.has_new_parameters)
-    session = server._registry.actors[1].session
+    eventually(lambda: client.ready is not None)
+    session = server.actors[1].session
     eventually(lambda: not session.wants_parameters)
     wake = Mock(wraps=session.link.wake)
     monkeypatch.setattr(session.link, "wake", wake)
@@ -214,7 +214,7 @@ def test_memory_for_parameters_is_bounded_however_often_they_are_published(hub_g
     sent, received = set(), [set(), set()]
     for version in range(2, 200):
         made.publish(server, version)
-        sent.add(np.asarray(server._registry.newest.payload).ctypes.data)
+        sent.add(np.asarray(server.newest.payload).ctypes.data)
         received[version % 2].add(clients[version % 2].latest(PATIENCE_SECONDS).vector.data_ptr())
     assert len(sent) <= len(clients) + 2
     assert all(len(addresses) <= 2 for addresses in received)

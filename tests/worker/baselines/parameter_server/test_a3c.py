@@ -73,7 +73,7 @@ class A3CRank(Rank):
 
         def come() -> bool:
             hub.request()
-            return hub._connection.ready is not None and hub._connection.ready.header.version == version
+            return hub.ready is not None and hub.ready.header.version == version
 
         eventually(come)
 
@@ -320,8 +320,8 @@ def test_an_actor_whose_last_parameters_are_lost_knows_that_the_run_is_over(make
     actor = made.join(1)
     actor.until_step()
     assert not actor.algorithm.is_over
-    with actor.algorithm._hub._connection.lock:  # a leave message without parameters, as after a broken stream
-        actor.algorithm._hub._connection.finished = True
+    with actor.algorithm._hub.lock:  # a leave message without parameters, as after a broken stream
+        actor.algorithm._hub.finished = True
     assert actor.algorithm.is_over
     steps = actor.counters.steps
     assert actor.algorithm.step(actor.counters, measure=False) is None

@@ -15,11 +15,13 @@ from gala import names
 from gala.plan import Address, RunPlan, plan
 from gala.spec import parse
 from gala_worker.algorithms.updates.a2c import Update
-from gala_worker.baselines.hub import HubClient, Identity, server
+from gala_worker.baselines.hub import server
+from gala_worker.baselines.hub.client import HubClient
 from gala_worker.baselines.parameter_server.impala import ImpalaActor, ImpalaLearner
 from gala_worker.baselines.parameter_server.impala_rollouts import RolloutBatch, RolloutLayout
 from gala_worker.checkpointing.state import capture, restore
 from gala_worker.system.network.loop_thread import LoopThread
+from gala_worker.transport.membership import Identity
 from ports import hold_port
 from ranks import Rank
 from waiting import eventually
@@ -138,9 +140,9 @@ def test_newer_parameters_are_fetched_while_a_rollout_is_encoded(
     def publish() -> None:
         learner.counters.updates += 1
         learner.algorithm.publish(learner.counters)
-        eventually(lambda: hub.has_new_parameters)
+        eventually(lambda: hub.ready is not None)
 
-    if not hub.has_new_parameters:
+    if hub.ready is None:
         publish()
     packed = []
 

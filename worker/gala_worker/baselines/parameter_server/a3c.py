@@ -21,7 +21,7 @@ from gala import names
 from gala_worker.algorithms.base import WAIT_SECONDS, PolicySetup, Setup
 from gala_worker.algorithms.optimizers.rmsprop import Step
 from gala_worker.algorithms.updates.a2c import A2C, Update, scheduled_learning_rate
-from gala_worker.baselines.hub import Contribution
+from gala_worker.baselines.hub.contributions import Contribution
 from gala_worker.baselines.parameter_server.a3c_payload import PayloadLayout
 from gala_worker.baselines.parameter_server.base import ParameterServer, ParameterServerWorker
 from gala_worker.checkpointing.state import Counters

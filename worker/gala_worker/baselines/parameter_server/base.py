@@ -22,11 +22,14 @@ from gala.processes.restarts import REFUSAL
 from gala.support.rate_limited_log import RateLimitedLogger
 from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, PolicySetup, Setup
 from gala_worker.algorithms.updates.a2c import Update
-from gala_worker.baselines.hub import BytesLike, Contribution, HubClient, HubServer, Identity
+from gala_worker.baselines.hub.client import BytesLike, HubClient
+from gala_worker.baselines.hub.contributions import Contribution
+from gala_worker.baselines.hub.server import HubServer
 from gala_worker.checkpointing.frozen_weights import ROUNDING, compute_fingerprint, make_waves
 from gala_worker.checkpointing.state import Counters
 from gala_worker.rollout import Stepper
 from gala_worker.system import time_shares
+from gala_worker.transport.membership import Identity
 from gala_worker.transport.messages import Refusal
 from gala_worker.transport.stats import GossipStats
 
@@ -200,7 +203,7 @@ class ParameterServerWorker(Algorithm):
     @property
     def is_over(self) -> bool:
         """Whether the server has announced the end of the run, and its last parameters have been loaded."""
-        return self._hub.finished and not self._hub.has_new_parameters
+        return self._hub.finished and self._hub.ready is None
 
     def open(self, *, resumes: bool = False) -> None:
         self._hub.start()
@@ -217,7 +220,7 @@ class ParameterServerWorker(Algorithm):
             self.push(*self._unsent)
         elif self.sync_parameters(counters):
             update = self.act(counters)
-        counters.progress = self._hub.progress() or counters.progress
+        counters.progress = dict(self._hub.progress) or counters.progress
         time_shares.switch(time_shares.OTHER)
         return update
 

@@ -19,7 +19,7 @@ from torch import Tensor
 from gala.errors import MessageError
 from gala_worker.algorithms.base import WAIT_SECONDS, PolicySetup, Setup
 from gala_worker.algorithms.updates.a2c import Update
-from gala_worker.baselines.hub import Contribution
+from gala_worker.baselines.hub.contributions import Contribution
 from gala_worker.baselines.parameter_server.base import ParameterServer, ParameterServerWorker
 from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, Arrays, RolloutBatch, RolloutLayout
 from gala_worker.baselines.parameter_server.impala_update import Impala
