@@ -20,7 +20,7 @@ from gala.plan import Address, RunPlan, plan
 from gala.spec import parse
 from gala_worker.gossip.buffers import ParameterSnapshot
 from gala_worker.gossip.peer import GossipPeer
-from gala_worker.gossip.push_sum import PushSumOutbox
+from gala_worker.gossip.push_sum import PushSumOutbox, WeightAccount
 from gala_worker.transport.stats import Mixing
 
 Update = Callable[["FleetLearner"], None]
@@ -133,8 +133,8 @@ class Fleet:
         total, weight = torch.zeros(self.num_elements, dtype=torch.float64), 0.0
         for learner in self.learners.values():
             if not learner.stopped:
-                total += learner.peer.weight * learner.vector.double()
-                weight += learner.peer.weight
+                total += learner.peer.stats().weight * learner.vector.double()
+                weight += learner.peer.stats().weight
                 for snapshot, share in self._in_transit(learner):
                     total += share * snapshot.buffer.double()
                     weight += share
@@ -142,7 +142,7 @@ class Fleet:
 
     def _in_transit(self, learner: FleetLearner) -> list[tuple[ParameterSnapshot, float]]:
         neighbours = learner.peer._neighbours
-        found = list(neighbours.peer_state.account.unsettled)
+        found = list_unsettled(neighbours.peer_state.account)
         for rank, edge in neighbours.out_peers.edges.items():
             taken = 0
             if rank in self.learners and not self.learners[rank].stopped:
@@ -150,7 +150,7 @@ class Fleet:
                 if at_receiver is not None and at_receiver.incarnation == learner.incarnation:
                     taken = at_receiver.accepted
             if isinstance(edge.outbox, PushSumOutbox):
-                found += [(given, given.weight) for given in edge.outbox.in_transit if given.version > taken]
+                found += [(given, given.weight) for given in list_in_transit(edge.outbox) if given.version > taken]
         return found
 
     def lockstep(self, rounds: int, update: Update | None = None) -> None:
@@ -198,3 +198,13 @@ class Fleet:
         """Replace a dead learner with a new process. The caller must still call its peer's `join`."""
         self.learners[rank] = FleetLearner(self, rank, incarnation)
         return self.learners[rank]
+
+
+def list_unsettled(account: WeightAccount) -> list[tuple[ParameterSnapshot, float]]:
+    """Return the messages that are not yet added to the vector, with their signed weights."""
+    return [*((it, it.weight) for it in account._credits), *((it, -it.weight) for it in account._debts)]
+
+
+def list_in_transit(outbox: PushSumOutbox) -> list[ParameterSnapshot]:
+    """Return the queued and unacknowledged messages."""
+    return [snapshot for snapshot in (outbox._given, outbox._waiting) if snapshot is not None]

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 import torch
 
-from doubles.fleet import Fleet, small_plan
+from doubles.fleet import Fleet, list_in_transit, small_plan
 
 TIMEOUT = 2.0
 SHAPES = [
@@ -82,17 +82,19 @@ class Ledger:
     def kill(self, rank: int) -> None:
         """Kill a learner. Its weight and untaken messages are lost; senders reclaim what it took without an ack."""
         fleet, victim = self.fleet, self.fleet.learners[rank]
-        self._add(victim.vector, -victim.peer.weight)
+        self._add(victim.vector, -victim.peer.stats().weight)
         for snapshot, weight in fleet._in_transit(victim):
             self._add(snapshot.buffer, -weight)
         taken = {peer: edge.accepted for peer, edge in victim.peer._neighbours.in_peers.edges.items()}
         for peer, learner in fleet.learners.items():
             edge = learner.peer._neighbours.out_peers.edges.get(rank)
-            for snapshot in edge.outbox.in_transit if edge is not None and peer != rank and not learner.stopped else []:
+            for snapshot in (
+                list_in_transit(edge.outbox) if edge is not None and peer != rank and not learner.stopped else []
+            ):
                 if snapshot.version <= taken.get(peer, 0):
                     self._add(snapshot.buffer, snapshot.weight)
         orphans = {
-            peer: (edge.outbox.in_transit, fleet.learners[peer].peer._neighbours.in_peers.edges.get(rank))
+            peer: (list_in_transit(edge.outbox), fleet.learners[peer].peer._neighbours.in_peers.edges.get(rank))
             for peer, edge in victim.peer._neighbours.out_peers.edges.items()
             if not fleet.learners[peer].stopped
         }

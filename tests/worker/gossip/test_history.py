@@ -169,13 +169,13 @@ def test_push_sum_takes_back_only_the_weight_of_an_own_message_that_is_far_behin
     history = sender.peer.history = History(0, {0: 1})
     sender.offer()
     fleet.network.advance(0.1)
-    assert sender.peer.weight == 0.5
+    assert sender.peer.stats().weight == 0.5
     history.replace({0: 1, 1: 1000})
     sender.vector.fill_(7.0)
     fleet.kill(1)
     fleet.network.advance(5)
     sender.mix()
-    assert sender.peer.weight == 1.0
+    assert sender.peer.stats().weight == 1.0
     assert sender.vector.tolist() == [7.0] * fleet.num_elements
 
 

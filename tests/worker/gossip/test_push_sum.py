@@ -24,7 +24,7 @@ def test_synchronous_push_sum_on_a_regular_graph_is_averaging(shape, size):
         fleet.lockstep(20)
         vectors[mixing] = torch.stack([learner.vector for learner in fleet.learners.values()])
         assert all(len(learner.mixings) == 20 for learner in fleet.learners.values())
-        assert [learner.peer.weight for learner in fleet.learners.values()] == pytest.approx([1.0] * size)
+        assert [learner.peer.stats().weight for learner in fleet.learners.values()] == pytest.approx([1.0] * size)
     torch.testing.assert_close(vectors["push-sum"], vectors["average"], rtol=1e-6, atol=1e-6)
 
 
@@ -45,13 +45,12 @@ def test_messages_carry_the_weight_that_their_sender_no_longer_has():
     fleet = fleet_of(4, shape={"type": "Complete"})
     sender = fleet.learners[0]
     sender.offer()
-    assert sender.peer.weight == pytest.approx(0.25)
+    assert sender.peer.stats().weight == pytest.approx(0.25)
     fleet.network.advance(0.1)
     receiver = fleet.learners[1]
     receiver.offer()
     assert receiver.mix() is not None
-    assert receiver.peer.weight == pytest.approx(0.5)
-    assert receiver.peer.stats().weight == receiver.peer.weight
+    assert receiver.peer.stats().weight == pytest.approx(0.5)
 
 
 def test_mixing_uses_the_available_messages_without_waiting_for_every_in_peer():
@@ -108,7 +107,7 @@ class Walk:
         change = torch.from_numpy(self._rng.normal(size=self.fleet.num_elements).astype(np.float32))
         before = learner.vector.double()
         learner.vector.add_(change)
-        share = learner.peer.weight if self.weighted else 1 / len(self.fleet.plan.ranks)
+        share = learner.peer.stats().weight if self.weighted else 1 / len(self.fleet.plan.ranks)
         self.total += share * (learner.vector.double() - before)
 
     def drift(self) -> float:

@@ -23,7 +23,7 @@ def pair(**kwargs) -> tuple[Fleet, Ledger]:
 
 
 def weights(fleet: Fleet) -> list[float]:
-    return [learner.peer.weight for learner in fleet.learners.values()]
+    return [learner.peer.stats().weight for learner in fleet.learners.values()]
 
 
 def reconnect(fleet: Fleet) -> None:
@@ -106,7 +106,7 @@ def test_the_sender_reclaims_only_untaken_messages_from_a_leaving_receiver():
         fleet.learners[1].peer.close()
         fleet.network.advance(0.1)
         settle(fleet)
-        assert fleet.learners[0].peer.weight == (0.5 if takes else 1.0)
+        assert fleet.learners[0].peer.stats().weight == (0.5 if takes else 1.0)
 
 
 def test_a_message_to_a_restarted_receiver_is_reclaimed():
@@ -152,10 +152,10 @@ def test_a_receiver_that_falls_silent_is_given_up_after_the_timeout():
     fleet.hang(1)
     fleet.network.advance(1.5 * TIMEOUT)
     settle(fleet)
-    assert fleet.learners[0].peer.weight == 0.5  # the receiver may still reconnect
+    assert fleet.learners[0].peer.stats().weight == 0.5  # the receiver may still reconnect
     fleet.network.advance(TIMEOUT)
     settle(fleet)
-    assert fleet.learners[0].peer.weight == 1.0
+    assert fleet.learners[0].peer.stats().weight == 1.0
     fleet.resume(1)
     reconnect(fleet)
     settle(fleet)
@@ -190,10 +190,10 @@ def test_a_message_to_a_dead_receiver_is_taken_back_after_the_timeout_however_of
     fleet.kill(1)
     fleet.network.advance(20)
     settle(fleet)
-    assert fleet.learners[0].peer.weight == 0.5
+    assert fleet.learners[0].peer.stats().weight == 0.5
     fleet.network.advance(20)
     settle(fleet)
-    assert fleet.learners[0].peer.weight == 1.0
+    assert fleet.learners[0].peer.stats().weight == 1.0
 
 
 def test_the_number_of_receipts_is_bounded():
@@ -207,7 +207,7 @@ def test_the_number_of_receipts_is_bounded():
     assert account.receipts == MAX_RECEIPTS
     assert account.reclaimed == 7
     settle(fleet)
-    assert fleet.learners[0].peer.weight == pytest.approx(1.0)
+    assert fleet.learners[0].peer.stats().weight == pytest.approx(1.0)
     for rank in range(1, 8):
         fleet.resume(rank)
     assert fleet.network.run_until(fleet.is_connected, 20.0)
@@ -252,7 +252,7 @@ def test_a_learner_that_receives_nothing_stops_sending_at_the_minimum_weight():
         fleet.network.advance(0.01)
         fleet.learners[1].mix()
         fleet.network.advance(0.01)
-    assert fleet.learners[0].peer.weight == 2.0**-30
+    assert fleet.learners[0].peer.stats().weight == 2.0**-30
     assert sum(weights(fleet)) == 2.0
 
 
@@ -266,4 +266,4 @@ def test_a_message_to_a_dead_rank_that_leaves_the_plan_is_reclaimed():
     sender.peer.set_plan(small_plan(learners=2, gossip={"mixing": "push-sum"}, epoch=1))
     fleet.network.advance(0.1)
     settle(fleet, 1)
-    assert sender.peer.weight == 1.0
+    assert sender.peer.stats().weight == 1.0

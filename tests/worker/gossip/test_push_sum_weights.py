@@ -11,7 +11,7 @@ import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from doubles.fleet import Fleet, small_plan
+from doubles.fleet import Fleet, list_in_transit, list_unsettled, small_plan
 from gala.errors import MessageError
 from gala_worker.gossip.buffers import ParameterSnapshot, SnapshotPool
 from gala_worker.gossip.push_sum import (
@@ -132,8 +132,10 @@ class Edge:
             self.disconnect()
 
     def owned(self) -> float:
-        outstanding = sum(given.weight for given in self.box.in_transit if given.version > self.accepted)
-        return self.account.weight + outstanding + sum(weight for _, weight in self.account.unsettled) + self.taken
+        outstanding = sum(given.weight for given in list_in_transit(self.box) if given.version > self.accepted)
+        return (
+            self.account.weight + outstanding + sum(weight for _, weight in list_unsettled(self.account)) + self.taken
+        )
 
 
 STEPS = [
@@ -163,7 +165,7 @@ def test_no_sequence_of_edge_events_loses_or_duplicates_weight(steps):
     assert edge.owned() == pytest.approx(1.0)
     assert edge.pool.allocated <= 4
     edge.mix()
-    debts = edge.account.unsettled
+    debts = list_unsettled(edge.account)
     assert edge.account.receipts == 0
     assert len(edge.pool._free) == edge.pool.allocated - len(debts)
 
@@ -175,7 +177,7 @@ def test_a_welcome_that_claims_an_unsent_version_is_refused():
     edge.disconnect()
     with pytest.raises(MessageError):
         edge.box.settle(2, 1)
-    assert edge.box.in_transit  # and nothing is settled by it
+    assert list_in_transit(edge.box)  # and nothing is settled by it
 
 
 # ------------------------------------------------------------------ the wire
@@ -217,7 +219,7 @@ def test_an_absurd_weight_is_refused_before_memory_is_taken(weight):
     assert isinstance(replies[-1], Refusal)
     assert replies[-1].reason is Reason.MALFORMED
     assert fleet.learners[0].mix() is None
-    assert fleet.learners[0].peer.weight == 1.0
+    assert fleet.learners[0].peer.stats().weight == 1.0
 
 
 def test_without_push_sum_a_weight_means_nothing():
@@ -238,7 +240,7 @@ def test_the_same_message_on_a_second_stream_is_not_taken_twice():
     assert replies[0].accepted == 1
     assert isinstance(again.send(message(0.5))[-1], Refusal)
     assert fleet.learners[0].mix() is None
-    assert fleet.learners[0].peer.weight == 1.5
+    assert fleet.learners[0].peer.stats().weight == 1.5
 
 
 def test_a_new_stream_discards_the_untaken_message_of_a_stream_that_is_still_open():
@@ -248,7 +250,7 @@ def test_a_new_stream_discards_the_untaken_message_of_a_stream_that_is_still_ope
     assert isinstance(replies[0], Welcome)
     assert replies[0].accepted == 0  # so the sender takes it back
     assert fleet.learners[0].mix() is None
-    assert fleet.learners[0].peer.weight == 1.0
+    assert fleet.learners[0].peer.stats().weight == 1.0
 
 
 def test_a_learner_s_weight_is_capped_so_that_its_messages_stay_valid():
@@ -256,4 +258,4 @@ def test_a_learner_s_weight_is_capped_so_that_its_messages_stay_valid():
     for version in range(1, 20):
         client.send(message(32.0, version))
         fleet.learners[0].mix()
-    assert fleet.learners[0].peer.weight == max_weight(2)
+    assert fleet.learners[0].peer.stats().weight == max_weight(2)

@@ -152,12 +152,12 @@ def test_push_sum_over_the_network_keeps_the_weighted_mean(ring, one_machine):
             threading.Event().wait(0.004 if rank == 1 else 0.001)
         done.wait()
         deadline = time.monotonic() + 4 * WAIT_SECONDS
-        while sum(peer.weight for peer in made.peers.values()) < 3 - 1e-9 and time.monotonic() < deadline:
+        while sum(peer.stats().weight for peer in made.peers.values()) < 3 - 1e-9 and time.monotonic() < deadline:
             made.peers[rank].mix(vectors[rank])  # collect the messages still in transit
             threading.Event().wait(0.01)
 
     run_in_threads(made, learner)
-    weights = {rank: peer.weight for rank, peer in made.peers.items()}
+    weights = {rank: peer.stats().weight for rank, peer in made.peers.items()}
     assert sum(weights.values()) == pytest.approx(3.0)
     mean = sum(weights[rank] * vectors[rank].double() for rank in weights) / 3
     # Every mixing may round by half a unit in float32's last place, and a busy machine makes for many of them.

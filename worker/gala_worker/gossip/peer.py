@@ -427,11 +427,6 @@ class GossipPeer:
         """Merge step counts from a checkpoint or a neighbour's state."""
         self._state.merge_progress(progress)
 
-    @property
-    def weight(self) -> float:
-        """This learner's push-sum weight, excluding messages in transit; 1.0 with averaging."""
-        return self._state.account.weight
-
     def stats(self) -> GossipStats:
         """Return a consistent snapshot of the statistics."""
         with self._condition:

@@ -83,14 +83,6 @@ class WeightAccount:
         self._credits: list[ParameterSnapshot] = []
         self._debts: list[ParameterSnapshot] = []
 
-    @property
-    def unsettled(self) -> list[tuple[ParameterSnapshot, float]]:
-        """The (message, signed weight) pairs not yet added to the vector. The caller holds the lock."""
-        return [
-            *((snapshot, snapshot.weight) for snapshot in self._credits),
-            *((snapshot, -snapshot.weight) for snapshot in self._debts),
-        ]
-
     def share(self, receivers: int) -> float | None:
         """Return the weight to send to each of `receivers` neighbours, or None if it would be too small."""
         share = self.weight / (receivers + 1)
@@ -157,11 +149,6 @@ class PushSumOutbox(Outbox):
     def is_settled(self) -> bool:
         """Whether every started message has been acknowledged."""
         return not self._unacknowledged
-
-    @property
-    def in_transit(self) -> list[ParameterSnapshot]:
-        """The queued and unacknowledged messages. The caller holds the lock."""
-        return [snapshot for snapshot in (self._given, self._waiting) if snapshot is not None]
 
     def is_free(self, *, may_wait: bool) -> bool:
         """Return whether a message can be queued. `may_wait` allows queueing behind an unacknowledged one."""
