@@ -172,9 +172,6 @@ class History:
         """Record that a vector of `before` steps has moved towards others by these weights. Call it after `merge`."""
         own = self.retention = self.retention * self._discount(before)
         for weight, other in mixed:
-            if not other.retention:  # an earlier release, whose rate is not corrected either
-                self.retention = 1.0
-                return
             self.retention += weight * (other.retention * self._discount(sum(other.history.values())) - own)
 
     def _discount(self, earlier: int) -> float:
