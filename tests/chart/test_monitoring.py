@@ -75,7 +75,7 @@ def operator_exposition() -> str:
             "status": {"state": "Running", "learnerStatuses": [{"rank": 0, "state": "training"}], **status},
         }
         cache.put("GalaRun", raw)
-    return metrics.exposition().decode()
+    return metrics.latest.exposition().decode()
 
 
 def worker_exposition() -> str:
@@ -86,7 +86,7 @@ def worker_exposition() -> str:
     values.update({"kind": "train", **train, "gossip": gossip})
     values.update({"kind": "evaluation", "mode": "greedy", "meanReturn": 1.0})
     values.update({"kind": "event", "event": "checkpoint"})
-    return values.exposition(num_dropped=0).decode()
+    return values.exposition().decode()
 
 
 @pytest.fixture(scope="module")

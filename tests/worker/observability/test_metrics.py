@@ -233,7 +233,7 @@ def test_a_stalled_disk_drops_records_and_never_blocks(make_writer, monkeypatch,
     for _ in range(10):
         writer.train(TRAIN)
     assert "dropped" in caplog.text
-    assert re.search(r"^gala_metrics_dropped_total\{.*\} 7\.0$", writer.exposition().decode(), re.MULTILINE)
+    assert re.search(r"^gala_metrics_dropped_total\{.*\} 7\.0$", writer.latest.exposition().decode(), re.MULTILINE)
     writer.close(timeout_seconds=0.01)
     release.set()
     writer._thread.join(30)
@@ -282,7 +282,7 @@ def test_metrics_import_no_tensorflow_even_where_it_is_installed(tmp_path: Path)
 
 
 def samples(writer: MetricsWriter) -> dict[tuple[str, frozenset[tuple[str, str]]], float]:
-    text = writer.exposition().decode()
+    text = writer.latest.exposition().decode()
     families = text_string_to_metric_families(text)
     return {(s.name, frozenset(s.labels.items())): s.value for family in families for s in family.samples}
 
@@ -294,9 +294,9 @@ def test_prometheus_gets_the_latest_values_with_run_and_rank(make_writer) -> Non
     writer.train(TRAIN)
     writer.train(TRAIN | {"updates": 41, "meanReturn": None})
     writer.evaluation(RESULT.document(), global_steps=6400)
-    writer.expect("checkpoint")
+    writer.latest.expect("checkpoint")
     writer.event("peer-gone", peer=1)
-    writer.expect("peer-gone")
+    writer.latest.expect("peer-gone")
     writer.event("peer-gone", peer=3)
     found = samples(writer)
     assert found["gala_updates_total", frozenset(own)] == 41

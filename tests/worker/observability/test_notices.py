@@ -83,7 +83,8 @@ def test_episodes_are_published_with_their_steps_successes_and_info(harness, mon
         assert (each["successRate"], each["info"]) == (0.5, {"distance": 3.0})
     assert "latestReturn" in record
     assert (
-        b'gala_info_mean{key="distance",rank="0",run="led"} 3.0' in harness.worker.learner.monitor.metrics.exposition()
+        b'gala_info_mean{key="distance",rank="0",run="led"} 3.0'
+        in harness.worker.learner.monitor.metrics.latest.exposition()
     )
 
     episodes.append(Episode(7.0, 5))

@@ -295,5 +295,6 @@ class Buffers:
     def _make_snapshot(self) -> ParameterSnapshot:
         if self._shared:
             with suppress(OSError):  # out of file descriptors: this snapshot is sent in chunks
-                return ParameterSnapshot(*codec.new_segment(self._num_elements, self._precision))
+                segment = SharedSegment(self._num_elements * self._precision.itemsize)
+                return ParameterSnapshot(segment.tensor(codec.DTYPES[self._precision]), segment)
         return ParameterSnapshot(codec.new_buffer(self._num_elements, self._precision, pinned=self._pinned))

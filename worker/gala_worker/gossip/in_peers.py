@@ -206,8 +206,9 @@ class ReceiverSession(InboundSession[Frame]):
         self._expect(handle.version)
         self._reassembler.skip(handle.version, handle.header.num_bytes)
         self._check(edge, handle.version, handle.header)
+        dtype = codec.DTYPES[self._peer_state.membership.precision]
         try:
-            buffer = codec.view_shared(self._mapper, handle, self._peer_state.membership.precision)
+            buffer = self._mapper.view(handle.descriptor, handle.serial, handle.header.num_bytes, dtype)
         except GossipError as error:
             raise MessageError(str(error)) from error
         edge.counters.bytes += handle.header.num_bytes

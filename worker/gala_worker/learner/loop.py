@@ -451,7 +451,7 @@ class Learner:
             check.on_tick(self._training, time.monotonic())
         stats = self._algorithm.stats()
         self.monitor.telemetry.publish(self._counters, stats, pending_steps)
-        self.monitor.metrics.set_isolated(stats.isolated_seconds)
+        self.monitor.metrics.latest.isolated_seconds = stats.isolated_seconds
         # A restarted actor learns its step count only with its first update; until then it would record zero.
         is_due = now >= self._next_record or self.monitor.telemetry.has_advanced(self._counters)
         if is_due and may_record and self._counters.updates:

@@ -1,7 +1,7 @@
 """The metrics writer: metrics.jsonl for the report, event files for TensorBoard, and /metrics for Prometheus.
 
     train(...)  event(...)  evaluation(...)  ->  queue  ->  writer thread  ->  metrics.jsonl, tensorboard/
-                                             ->  latest values in memory  ->  exposition()
+                                             ->  latest values in memory  ->  latest.exposition()
 
 Any thread may call the three logging methods, which neither block nor raise. A full disk loses records and is logged
 once; writing resumes when space is free. If the writer thread falls behind, records are dropped and counted.
@@ -71,7 +71,7 @@ class MetricsWriter:
         self._wall_seconds = wall_seconds
         self._clock = clock
         self._complain = complain
-        self._latest = LatestValues(run=run, rank=rank)
+        self.latest = LatestValues(run=run, rank=rank)
         self._sinks = [
             _GuardedSink(names.METRICS_FILE, lambda: JsonLines(directory / names.METRICS_FILE)),
             _GuardedSink("event file", lambda: EventFile(directory / names.TENSORBOARD_DIRECTORY)),
@@ -79,8 +79,6 @@ class MetricsWriter:
         self._queue: queue.Queue[dict[str, Any] | None] = queue.Queue(MAX_QUEUED)
         self._closed = False
         self._abandoned = False
-        self._num_dropped = 0
-        """Records lost because the disk could not keep up."""
         self._writing = threading.Lock()
         self._thread = threading.Thread(target=self._drain, name="metrics", daemon=True)
         self._thread.start()
@@ -100,18 +98,6 @@ class MetricsWriter:
     def notice(self, notice: Notice) -> None:
         """Log a `notice` event."""
         self.event("notice", text=notice.message, **({} if notice.kind == Kind.GENERAL else {EVENT_KIND: notice.kind}))
-
-    def expect(self, event: str) -> None:
-        """Export the Prometheus counter of `event` as 0 until the event first occurs."""
-        self._latest.expect(event)
-
-    def set_isolated(self, seconds: float) -> None:
-        """Set the gauge `gala_gossip_isolated_seconds`. The file has the events that begin and end an isolation."""
-        self._latest.isolated_seconds = seconds
-
-    def exposition(self) -> bytes:
-        """Return the latest values in Prometheus's text format."""
-        return self._latest.exposition(num_dropped=self._num_dropped)
 
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
@@ -143,13 +129,13 @@ class MetricsWriter:
             **record,
             "format": metric_records.FORMAT,
         }
-        self._latest.update(stamped)
+        self.latest.update(stamped)
         try:
             self._queue.put_nowait(stamped)
         except queue.Full:
-            if self._num_dropped == 0:
+            if self.latest.num_dropped == 0:
                 log.warning("metrics are being dropped: the disk is too slow")
-            self._num_dropped += 1
+            self.latest.num_dropped += 1
 
     def _drain(self) -> None:
         while (record := self._queue.get()) is not None:

@@ -73,7 +73,7 @@ class Monitor:
         self.server = StatusServer(
             plan.learner(config.rank).address.http,
             status=self.status,
-            exposition=self.metrics.exposition,
+            exposition=self.metrics.latest.exposition,
             heartbeat=self.heartbeat,
             learner_dir=config.learner_dir,
             access=config.access,

@@ -76,7 +76,8 @@ class LatestValues:
         self._train: Mapping[str, Any] = {}
         self._evaluations: dict[str, Mapping[str, Any]] = {}
         self._events: Mapping[str, int] = {}
-        self._num_dropped = 0
+        self.num_dropped = 0
+        """Records lost because the disk could not keep up."""
         self.isolated_seconds: float | None = None
         self._registry = CollectorRegistry()
         self._registry.register(self)
@@ -98,9 +99,8 @@ class LatestValues:
     def _count(self, event: str, times: int) -> None:
         self._events = {**self._events, event: self._events.get(event, 0) + times}
 
-    def exposition(self, *, num_dropped: int) -> bytes:
+    def exposition(self) -> bytes:
         """Return all metrics in the text format."""
-        self._num_dropped = num_dropped
         return generate_latest(self._registry)
 
     def collect(self) -> Iterator[Metric]:
@@ -148,7 +148,7 @@ class LatestValues:
             CounterMetricFamily, "gala_events", text, [({"event": e}, n) for e, n in events.items()]
         )
         text = "Metrics records lost because the disk did not keep up."
-        yield from self._samples(CounterMetricFamily, "gala_metrics_dropped", text, [({}, self._num_dropped)])
+        yield from self._samples(CounterMetricFamily, "gala_metrics_dropped", text, [({}, self.num_dropped)])
 
     def _samples(
         self,

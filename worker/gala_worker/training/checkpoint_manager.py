@@ -93,7 +93,7 @@ class CheckpointManager:
         self._frozen_loads = -1
         self._is_evaluation_due = False
         self._saved_at, self._saved_steps = time.monotonic(), 0
-        metrics.expect("checkpoint")
+        metrics.latest.expect("checkpoint")
         environment = plan.spec.environment
         compared = plan.spec.learners * environment.simulators if environment.controller else 0
         self._make_evaluator = partial(

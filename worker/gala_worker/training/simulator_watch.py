@@ -72,7 +72,7 @@ class SimulatorWatch:
     def attach(self, monitor: Monitor) -> None:
         """Report to the learner's monitor from now on."""
         self._monitor = monitor
-        monitor.metrics.expect(RESTART_EVENT)
+        monitor.metrics.latest.expect(RESTART_EVENT)
         while self._restarts:
             self.on_restart(self._restarts.popleft())
 

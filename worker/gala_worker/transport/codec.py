@@ -15,18 +15,17 @@ import torch
 from torch import Tensor
 
 from gala.errors import MessageError
-from gala_worker.transport.messages import CHUNK_BYTES, BaseChunk, Precision, SharedHandle
-from gala_worker.transport.shared_memory import SegmentMapper, SharedSegment
+from gala_worker.transport.messages import CHUNK_BYTES, BaseChunk, Precision
 
 if sys.byteorder != "little":
     raise ImportError("GALA needs a little-endian machine: parameters are sent without byte swapping")
 
-_TYPES = {Precision.FLOAT32: torch.float32, Precision.BFLOAT16: torch.bfloat16}
+DTYPES = {Precision.FLOAT32: torch.float32, Precision.BFLOAT16: torch.bfloat16}
 
 
 def new_buffer(num_elements: int, precision: Precision, *, pinned: bool = False) -> Tensor:
     """Allocate an uninitialised vector [N] in the wire precision. `pinned` speeds up copies from a GPU."""
-    return torch.empty(num_elements, dtype=_TYPES[precision], pin_memory=pinned)
+    return torch.empty(num_elements, dtype=DTYPES[precision], pin_memory=pinned)
 
 
 class BufferPool:
@@ -37,7 +36,7 @@ class BufferPool:
 
     def __init__(self, num_bytes: int, precision: Precision | None = None, *, pinned: bool = False) -> None:
         """Without a `precision`, the buffers hold bytes."""
-        self._num_bytes, self._dtype, self._pinned = num_bytes, _TYPES[precision] if precision else torch.uint8, pinned
+        self._num_bytes, self._dtype, self._pinned = num_bytes, DTYPES[precision] if precision else torch.uint8, pinned
         self.free: list[Tensor] = []
         """The idle buffers. Only the thread that calls `take` may remove some."""
 
@@ -49,20 +48,6 @@ class BufferPool:
         lent = kept.numpy()  # every view of the result keeps this object alive
         weakref.finalize(lent, self.free.append, kept)
         return torch.from_numpy(lent).view(self._dtype)
-
-
-def new_segment(num_elements: int, precision: Precision) -> tuple[Tensor, SharedSegment]:
-    """Allocate a vector [N] in shared memory. Raises: OSError if shared memory is unavailable."""
-    segment = SharedSegment(num_elements * precision.itemsize)
-    return segment.tensor(_TYPES[precision]), segment
-
-
-def view_shared(mapper: SegmentMapper, handle: SharedHandle, precision: Precision) -> Tensor:
-    """Map the vector [N] that a shared-memory handle refers to. Do not write to it.
-
-    Raises: GossipError if it cannot be mapped.
-    """
-    return mapper.view(handle.descriptor, handle.serial, handle.header.num_bytes, _TYPES[precision])
 
 
 def as_bytes(buffer: Tensor) -> memoryview:
