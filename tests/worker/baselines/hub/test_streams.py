@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 import torch
 
-from gala_worker.baselines.hub import settings
 from gala_worker.baselines.hub.messages import MAX_UNPROCESSED
+from gala_worker.transport import membership
 from gala_worker.transport.messages import CHUNK_BYTES
 from hub_group import SIZE, edges, take
 from waiting import PATIENCE_SECONDS, eventually
@@ -170,7 +170,7 @@ def test_a_waiting_actor_receives_the_next_published_parameters(hub_group):
 
 
 def test_parameters_travel_when_they_are_published_and_not_with_the_next_heartbeat(hub_group, monkeypatch):
-    monkeypatch.setattr(settings, "MAX_HEARTBEAT_SECONDS", 10 * PATIENCE_SECONDS)
+    monkeypatch.setattr(membership, "MAX_HEARTBEAT_SECONDS", 10 * PATIENCE_SECONDS)
     made = hub_group(peerTimeoutSeconds=20 * PATIENCE_SECONDS)
     server, client = made.hub(), made.actor(1)
     assert client.latest(PATIENCE_SECONDS).header.version == 1
