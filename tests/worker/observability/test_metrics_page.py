@@ -12,6 +12,7 @@ import torch
 import gala_worker
 from gala.formats import host_records, metric_records, worker_status
 from gala.formats.notices import KINDS
+from gala.formats.run_events import CODE_EVENT
 from gala.plan import Address, plan
 from gala.spec import parse
 from gala_worker.algorithms.custom import CustomUpdate
@@ -73,12 +74,13 @@ def test_record_keys_are_documented(learner):
     common = documented("Keys of every record")
     optional = {*INFO, worker_status.GPU_UTILIZATION, *CustomUpdate({}, None).record()}
     optional |= {"gradientSteps", "bufferSteps", "temperature", "lostSteps", "repeatedSteps"}
+    optional |= {"stateError", "rewardError", "predictedGain"}
     of_ppo = {"approxKl", "updateKl", "clipFraction", "explainedVariance", "actionStd"}
     assert common | documented("Train records") == {*train, *optional, *of_ppo, "simulatorFailures", "discardedSteps"}
     assert documented("Time shares") == set(train[worker_status.TIME_SHARES])
     assert documented("The gossip object") == set(train["gossip"])
     assert documented("The edge objects") == {field.name for field in fields(EdgeStats)}
-    assert documented("Evaluation records") == {"globalSteps", *EVALUATION}
+    assert documented("Evaluation records") == {"globalSteps", *EVALUATION, "seeds", "infoByEpisode"}
 
 
 def test_time_shares_are_measured_and_every_record_has_todays_format(learner):
@@ -123,7 +125,7 @@ def test_events_and_their_keys_are_documented(learner):
     logged += [(name, logged[0][1]) for name in START_EVENTS]
     logged += [*events_in_source(), (RESTART_EVENT, {"simulators", "failure", "text", "traceback"})]
     logged += [(servers.EVENT, {"address"}), (host_records.KEY, {"name", "firstRank", host_records.PACKAGES})]
-    logged += [(CORRECTION_EVENT, {"uid", "globalSteps", "controller", "missingReadings"})]
+    logged += [(CORRECTION_EVENT, {"uid", "globalSteps", "controller", "missingReadings"}), (CODE_EVENT, {"code"})]
     assert documented("Event records") == {name for name, _ in logged}
     for name, keys in logged:
         assert any(row[0] == [name] and keys <= set(row[1]) for row in rows("Event records")), (name, keys)
