@@ -13,6 +13,7 @@ from pydantic.alias_generators import to_camel
 
 from gala.crd.status_schema import Condition, FinalModel
 from gala.display.table import format_duration, format_score
+from gala.formats.comparison import get_verdict
 from gala.remote.view import RunView, build_snapshot
 from gala.run_folder.summaries import describe_judgement, format_info
 from gala.support.safe_json import count, number, text
@@ -139,7 +140,7 @@ def summarise_run(run: RunView, now: datetime) -> RunSummary:
         code_sha256=text(run.spec, "code", "bundle", "sha256") or None,
         warnings=(*no_score, *run.warnings.values()),
         info=model.info,
-        controller=model.controller.to_json() if model.controller else None,
+        controller=model.controller.to_json() | {"verdict": get_verdict(run.controller)} if model.controller else None,
         limits=model.to_json().get("limits"),
     )
 

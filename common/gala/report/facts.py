@@ -103,7 +103,8 @@ def get_final_evaluation(run: Run) -> dict[str, Record]:
 
 def get_comparison(run: Run) -> Record:
     """Return the final model's comparison with the controller; empty without one, or if the run has been extended."""
-    return mapping(get_final_card(run), comparison.KEY)
+    found = mapping(get_final_card(run), comparison.KEY)
+    return found and {**found, "verdict": comparison.get_verdict(found)}
 
 
 def get_network(run: Run) -> str:

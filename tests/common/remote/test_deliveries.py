@@ -79,6 +79,11 @@ def test_a_failed_run_has_a_summary_and_its_model_if_there_is_one(
     assert Path("out/pole").exists() == has_model
 
 
+def test_an_old_status_with_an_error_is_incomplete_in_the_summary(gala: Gala, cluster: Any, file: str) -> None:
+    end_with(cluster, "Succeeded", finalModel={"controller": {"id": "zero", "verdict": "better", "error": "it raised"}})
+    assert json.loads(gala("submit", file, "--summary-json", "-")[1])["controller"]["verdict"] == "incomplete"
+
+
 def test_a_timeout_has_a_summary(gala: Gala, cluster: Any, file: str) -> None:
     end_with(cluster, "Running")
     assert gala("submit", file, *ALL, "--timeout", "0")[0] == 124

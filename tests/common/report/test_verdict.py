@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from matplotlib.figure import Figure
 
+from gala.api.runs import TrainingRun
 from gala.formats import comparison, traces
 from gala.report.read import read_latest
 from gala.report.render.canvas import use_report_style
@@ -70,6 +71,11 @@ def test_limits_are_judged_without_a_controller(model: dict[str, int], look: str
 def test_a_better_model_that_breaks_a_limit_as_often_as_the_controller_says_so() -> None:
     limit = {"key": "peak", "atMost": 1, "model": {"broken": 2}, "controller": {"broken": 2}}
     assert read_verdict({"controller": {"verdict": "better"}, "limits": [limit]}).caveat == "breaks a limit"
+
+
+def test_a_program_reads_an_old_card_with_an_error_as_incomplete(run: SyntheticRun) -> None:
+    run.judge("better", 5).update("final/card.json", controller={"verdict": "better", "error": "it raised"})
+    assert TrainingRun(run.directory).controller == {"verdict": "incomplete", "error": "it raised"}
 
 
 def test_an_episode_has_both_players_the_limit_and_every_spike(
