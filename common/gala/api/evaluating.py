@@ -50,9 +50,10 @@ def evaluate(
     """
     require_extra("worker", "gala.evaluate")
     try:
-        settings = [f"spec.evaluation.kwargs.{key}={json.dumps(value)}" for key, value in (kwargs or {}).items()]
+        encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode  # YAML would read Infinity as text
+        settings = [f"spec.evaluation.kwargs.{key}={encode(value)}" for key, value in (kwargs or {}).items()]
     except (TypeError, ValueError) as error:
-        raise UsageError(f"gala.evaluate: kwargs must hold numbers, text, lists or dicts: {error}") from None
+        raise UsageError(f"gala.evaluate: kwargs must hold finite numbers, text, lists or dicts: {error}") from None
     settings += [overrides] if isinstance(overrides, str) else overrides
     options = ["--json", *(f"--set={each}" for each in settings)]
     options += (f"--{name}={value}" for name, value in (("episodes", episodes), ("seed", seed)) if value is not None)

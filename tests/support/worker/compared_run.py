@@ -18,9 +18,10 @@ def describe(name="Shift", controller="zero", evaluation=None, environment=None,
 
 
 def end_run(folder, *arguments, **options):
-    """Leave a run whose model always takes action 1."""
+    """Leave a run whose model always takes action 1, or is untrained if the actions are a Box."""
     run = Run(folder, describe(*arguments, **options))
-    run.flat.load(run.flat.tensors() | {"policy_head.bias": torch.tensor([0.0, 30.0])})
+    if run.flat.schema.description.action_low is None:
+        run.flat.load(run.flat.tensors() | {"policy_head.bias": torch.tensor([0.0, 30.0])})
     run.start = run.flat.vector.clone()
     run.export(0)
     pipeline.write_run(folder, run.plan)

@@ -35,7 +35,7 @@ def play(monkeypatch):
 
 @pytest.mark.slow
 def test_a_controller_in_degrees_outside_a_wrapper_that_rescales_is_refused():
-    with Channel(), pytest.raises(SimulatorError, match=r"100% of .* from 18.* to -1 to 1.*wrapper RescaleAction"):
+    with Channel(), pytest.raises(SimulatorError, match=r"100% of .* from 18.* are -1 to 1.*wrapper RescaleAction"):
         check_run(describe("Room", "follow", wrappers=RESCALED))
 
 
@@ -46,6 +46,7 @@ def test_a_controller_in_degrees_outside_a_wrapper_that_rescales_is_refused():
         pytest.param("follow", {"wishes": [-1, 1]}, "other units", id="a share for degrees"),
         pytest.param("follow", {"wishes": [-9, 9], "bounds": [-9, 9], "wrappers": RESCALED}, "wrapper", id="a torque"),
         pytest.param("late_start", {"steps": 30, "wrappers": RESCALED}, "wrapper", id="mostly idle"),
+        pytest.param("follow", {"bounds": [0, 1], "wrappers": [{"id": "ClipAction"}]}, "other units", id="hidden"),
     ],
 )
 def test_other_units_are_refused(play, controller, options, cause):
@@ -58,9 +59,9 @@ def test_other_units_are_refused(play, controller, options, cause):
     [
         pytest.param("follow", UNIT | {"options": {"gain": 1.2}}, False, id="now and then"),
         pytest.param("follow", UNIT | {"options": {"gain": 3}}, False, id="in two of three steps"),
-        pytest.param(
-            "follow", UNIT | {"options": {"gain": 3}, "bounds": [-9, 9], "wrappers": RESCALED}, False, id="wrapped"
-        ),
+        pytest.param("follow", UNIT | {"bounds": [-9, 9], "wrappers": RESCALED}, False, id="wrapped"),
+        pytest.param("follow", UNIT | {"bounds": [0, 1], "wrappers": RESCALED}, False, id="wrapped share"),
+        pytest.param("follow", UNIT | {"options": {"gain": 3}, "wrappers": [{"id": "ClipAction"}]}, False, id="clip"),
         pytest.param("follow", {"bounds": [15, 22]}, False, id="at one bound"),
         pytest.param("follow", {"bounds": [-np.finfo(np.float32).max.item(), 0]}, False, id="without a range"),
         pytest.param("follow", UNIT | {"options": {"gain": 10}, "steps": 20}, True, id="in nine of ten steps"),
@@ -70,6 +71,24 @@ def test_other_units_are_refused(play, controller, options, cause):
 def test_a_controller_that_saturates_keeps_working(play, controller, options, has_notice):
     error, notices = play("Room", controller, **options)
     assert (error, ["far outside" in each for each in notices]) == (None, [True] * has_notice)
+
+
+@pytest.mark.parametrize(("wishes", "bounds"), [([0, 1], [0, 1]), ([-2, 2], [-2, 2]), ([-3, 3], [-9, 9])])
+def test_the_simulators_units_get_a_notice_also_if_they_are_near_those_of_the_wrapper(play, wishes, bounds):
+    """In its own units the controller is optimal. One in the wrapper's units could give the same actions."""
+    error, [notice] = play("Room", "follow", wrappers=RESCALED, wishes=wishes, bounds=bounds, steps=100)
+    assert (error, "score is false, since it acts outside the wrapper RescaleAction" in notice) == (None, True)
+
+
+@pytest.mark.parametrize("controller", [None, {"id": "zero", "correction": True}])
+def test_an_evaluation_with_other_action_bounds_is_refused(controller):
+    def check(**kwargs):
+        environment = {"id": "judged_plants:Room", "controller": controller}
+        check_run(RunSpec.model_validate({"environment": environment, "evaluation": {"kwargs": kwargs}}))
+
+    check(wishes=[20, 21])
+    with pytest.raises(SimulatorError, match=r"^spec.evaluation.kwargs: .*15.0, 60.0.* training has .*15.0, 30.0"):
+        check(bounds=[15, 60])
 
 
 @pytest.mark.parametrize("controller", ["Integral", "Forgetful"])

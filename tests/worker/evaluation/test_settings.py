@@ -94,6 +94,37 @@ def test_kwargs_that_change_the_spaces_are_refused(play):
     assert "same spaces" in play("--set=spec.evaluation.kwargs.sensors=3", code=2)
 
 
+def end_in_room(folder, controller=(), **environment):
+    declared = {"id": "judged_plants:follow", **dict(controller)}
+    finalize.finalize(end_run(folder, controller=declared, environment={"id": "judged_plants:Room"} | environment))
+    return str(folder)
+
+
+@pytest.mark.parametrize("controller", [{}, {"correction": True}])
+def test_kwargs_that_change_the_action_bounds_are_refused(tmp_path, capsys, controller):
+    assert evaluate.main([end_in_room(tmp_path, controller), "--set=spec.evaluation.kwargs.bounds=[15, 60]"]) == 2
+    assert re.search("same spaces.*action bounds", capsys.readouterr().err)
+
+
+@pytest.mark.filterwarnings("ignore:.*precision lowered")
+def test_a_stored_model_does_not_beat_a_controller_in_other_units(tmp_path, capsys):
+    run = end_in_room(tmp_path, wrappers=[{"id": "RescaleAction", "kwargs": {"min_action": -1.0, "max_action": 1.0}}])
+    assert evaluate.main([run, "--json", "--fail-if-worse"]) == 1
+    found = json.loads(capsys.readouterr().out)["controller"]
+    assert (found["verdict"], found["differenceLow"] > 0) == ("incomplete", True)
+    assert "far outside the action space" in found["error"]
+
+
+def test_a_controller_may_saturate_in_harder_conditions(tmp_path, capsys):
+    assert evaluate.main([end_in_room(tmp_path), "--json", "--set=spec.evaluation.kwargs.wishes=[50, 60]"]) == 0
+    assert json.loads(capsys.readouterr().out)["controller"]["verdict"] == "worse"
+
+
+def test_an_infinite_kwarg_does_not_become_text():
+    with pytest.raises(gala.GalaError, match="kwargs must hold finite numbers"):
+        gala.evaluate("run", kwargs={"capacity": float("inf")})
+
+
 @pytest.mark.processes
 def test_the_command_and_the_function_give_the_same_json(run, monkeypatch):
     found = gala.evaluate(run, seed=3, kwargs={"rain": 1e-05})

@@ -28,12 +28,15 @@ from gala.spec import Environment, Evaluation, RunSpec
 from gala_worker.environments.atari.atari_ids import is_atari
 from gala_worker.environments.base import Simulators, Transition
 from gala_worker.environments.creation.control.controller import RunningController
+from gala_worker.environments.creation.control.correction import ACTION_KEY
 from gala_worker.environments.creation.control.trial import Trial
 from gala_worker.environments.creation.readiness import is_outage
 from gala_worker.environments.creation.registry import has_vector_entry, with_task
 from gala_worker.environments.factory import make_simulators
 from gala_worker.environments.limit_check import find_limited_keys
 from gala_worker.environments.spaces.masks import sample_legal_actions
+from gala_worker.environments.spaces.observations import abbreviate_space
+from gala_worker.environments.spaces.packing import list_entries
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.system.lifecycle.slow_imports import exit_now
 from gala_worker.system.notices import Channel, notify
@@ -67,14 +70,17 @@ def check_run(spec: RunSpec, rank: int = 0) -> None:
         seed_global_rngs(spec.seed)  # the user's module may draw numbers when it is imported
         spec = with_task(spec, rank * spec.environment.simulators)
     # First, since this process may keep a licence once it has had a simulator. The environment's own errors go first.
-    refusal = None if rank else _check_controller(spec)
-    check_environment(spec.environment if spec.evaluation.kwargs else spec.evaluation_environment, spec.seed)
+    refusal = None if rank else check_controller(spec)
+    actions = check_environment(spec.environment if spec.evaluation.kwargs else spec.evaluation_environment, spec.seed)
     if spec.evaluation.kwargs:
         try:
             if has_vector_entry(spec.environment, spec.seed):
                 _check_in_new_interpreter(spec)
-            else:
-                check_environment(spec.evaluation_environment, spec.seed)
+            elif (other := check_environment(spec.evaluation_environment, spec.seed)) and actions and other != actions:
+                raise SimulatorError(
+                    f"they give the actions {abbreviate_space(other)}, and the training has {abbreviate_space(actions)}"
+                    ", so the model would act differently; keep the action_space, and limit the action in step()"
+                )
         except SimulatorError as error:
             problem = str(error).removeprefix("spec.environment: ")
             raise SimulatorError(f"spec.evaluation.kwargs: {problem}") from error
@@ -82,14 +88,15 @@ def check_run(spec: RunSpec, rank: int = 0) -> None:
         raise SimulatorError(refusal)
 
 
-def _check_controller(spec: RunSpec) -> str | None:
+def check_controller(spec: RunSpec) -> str | None:
     """Let the user's controller play in a child process, and return its error.
 
     Otherwise a mistake would show only after the training, when the run's controller can no longer be changed.
     """
     if (controller := spec.environment.controller) is None or ":" not in controller.id:
         return None
-    play, fork = pkgutil.resolve_name(f"{__spec__.name}:_play_controller"), fork_safety.is_fork_safe()
+    play = pkgutil.resolve_name(f"{__spec__.name}:_play_controller")
+    fork = sys.platform == "linux" and fork_safety.is_fork_safe()
     try:
         error, notices = UserCodeChild.call(
             play, spec, timeout_seconds=TIMEOUT_SECONDS, fork=fork, import_path=sys.path
@@ -140,10 +147,10 @@ def check_environment(
     play: Callable[[Simulators, Callable[[], Transition], int], None] | None = None,
     *,
     is_played: bool = False,
-) -> None:
-    """Create one simulator in this process, play a few random legal actions, and close it.
+) -> Any:
+    """Create one simulator in this process, play a few random legal actions, close it, and return its action space.
 
-    One whose server is not ready passes with a warning, since the learners wait for it.
+    One whose server is not ready passes with a warning and returns None, since the learners wait for it.
 
     Args:
         play: takes other steps than those few, given the simulators, a function for one step, and the reset's seed.
@@ -168,9 +175,11 @@ def check_environment(
         return transition
 
     for attempt in range(attempts):
-        simulators = None
+        simulators = actions = None
         try:
             simulators = make_simulators(environment, 1, seed=seed + attempt)
+            given = environment.corrected and list_entries(simulators.observation_space)[ACTION_KEY]
+            actions = given.original if given else simulators.action_space
             simulators.reset(seed + attempt)
             rng = np.random.default_rng(seed + attempt)
             (play or partial(_play_briefly, environment))(simulators, partial(step, simulators, rng), seed + attempt)
@@ -196,7 +205,8 @@ def check_environment(
         finally:
             if simulators is not None:
                 simulators.close()
-        return
+        break
+    return actions
 
 
 def check_in_subprocess(spec: RunSpec, rank: int = 0, *, may_fork: bool = True) -> None:

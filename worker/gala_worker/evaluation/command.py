@@ -87,6 +87,7 @@ def _parse_int(text: str, low: int, high: int) -> int:
 
 def _evaluate(options: argparse.Namespace) -> None:
     with exit_on_ctrl_c():
+        from gala_worker.environments.check import check_controller
         from gala_worker.environments.creation.registry import with_simulator_seed
         from gala_worker.evaluation import video
         from gala_worker.evaluation.evaluators import Player, make_standalone_evaluator
@@ -111,10 +112,11 @@ def _evaluate(options: argparse.Namespace) -> None:
     context = EvaluationContext(on_wait=functools.cache(_print_wait), creation_seed=creation_seed)
     endless_steps = loading.find_endless_steps(run_dir, plan)
     printed: dict[str, Any] = {}
-    with (
-        _print_only_json(printed) if options.json else contextlib.nullcontext(),
-        make_standalone_evaluator(spec, episodes, endless_steps=endless_steps, context=context) as evaluator,
-    ):
+    with _print_only_json(printed) if options.json else contextlib.nullcontext(), contextlib.ExitStack() as stack:
+        # In harder conditions a sound controller may saturate at every step, so it must fail in the run's own too.
+        refusal = spec.trainer is None and check_controller(spec) and check_controller(stored.spec)
+        evaluator = make_standalone_evaluator(spec, episodes, endless_steps=endless_steps, context=context)
+        stack.enter_context(evaluator)
         load = loading.load_best if options.best else functools.partial(loading.load_newest, trained=options.trained)
         try:
             source = load(evaluator, run_dir, plan)
@@ -124,7 +126,7 @@ def _evaluate(options: argparse.Namespace) -> None:
             raise UsageError(f"--set: the kwargs must give the same spaces as in the training: {error}") from error
         results = _play(evaluator, spec, mode, seed)
         result = _check_score(results["model"], run_dir, plan)
-        judged = compare(spec, result, results.get("controller")) if spec.trainer is None else {}
+        judged = compare(spec, result, results.get("controller"), refusal or "") if spec.trainer is None else {}
         printed |= {"run": plan.run_name, "environment": result.environment_id, "source": source.words, "seed": seed}
         printed |= {"settings": options.set} | result.document(by_episode=True) | judged
         if (corrected := spec.environment.corrected) and isinstance(evaluator, Player) and evaluator.policy.guard:

@@ -93,6 +93,13 @@ class ModelSource(NamedTuple):
     """That of a correction; see `correction_record`."""
 
 
+def _load(evaluator: Evaluator, model: model_file.StoredModel, name: str) -> None:
+    """Raises: CheckpointError if the environment has other action bounds, to which the outputs would be scaled."""
+    model_file.check_correction(name, model, here := evaluator.schema.description)
+    model_file.check_action_bounds(name, model.description or here, here)
+    evaluator.load(model.tensors)
+
+
 def _guard(evaluator: Evaluator, run_dir: Path, plan: RunPlan, source: ModelSource, *, trained: bool) -> ModelSource:
     """Give a correction its guard, and return `source` with the whole record."""
     if plan.spec.environment.corrected is None:
@@ -131,7 +138,7 @@ def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan, *, trained: 
     if model is not None and (
         of_model >= min(steps, plan.total_steps) or (model_file.FALLBACK in model.record and not trained)
     ):
-        evaluator.load(model.tensors)
+        _load(evaluator, model, str(final))
         return _guard(evaluator, run_dir, plan, ModelSource("final model", of_model, model.record), trained=trained)
     due = plan.spec.checkpoint
     if not newest:
@@ -187,7 +194,7 @@ def load_best(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSource
         raise UsageError(
             f"{run_dir} has no best model: no periodic evaluation has finished; {due} (spec.evaluation.everySteps)"
         )
-    evaluator.load(best.tensors)
+    _load(evaluator, best, "the best model")
     steps = safe_json.count(best.record.get("globalSteps")) or 0
     source = ModelSource(f"best intermediate model, at {steps:,} steps", steps, best.record)
     return _guard(evaluator, run_dir, plan, source, trained=True)
