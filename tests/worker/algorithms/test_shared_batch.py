@@ -146,8 +146,8 @@ def test_more_simulators_shorten_only_rollouts_that_lose_no_rare_reward(train, a
 
 
 @pytest.mark.parametrize(("late", "length"), [(0.0, 16), (1.0, 64)])
-@pytest.mark.parametrize("sensors", [{"missing": "NaN"}, {"missing": "inf"}, {"copies": 300}], ids=str)
-def test_missing_readings_and_wide_observations_hide_no_late_reward(train, sensors, late, length):
+@pytest.mark.parametrize("sensors", [{"missing": "NaN"}, {"missing": "inf"}, {"copies": 300}, {"noisy": 5}], ids=str)
+def test_missing_noisy_and_wide_observations_hide_no_late_reward(train, sensors, late, length):
     kwargs = {"ramp": 1.0, "late": late} | sensors
     _, mode, _ = train("late_rewards:WatchedSow", totalSteps=1024, kwargs=kwargs, **USUAL_CREDIT)
     assert mode.batch.rollout_length == length

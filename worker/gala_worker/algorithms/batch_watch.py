@@ -23,20 +23,29 @@ HIDDEN_RATIO: Final = 100.0
 """With random actions, Pendulum, MountainCarContinuous and four MuJoCo tasks reach 4 to 41."""
 
 
-def is_reward_hidden(steps: Tensor, rewards: Tensor) -> bool:
+def is_reward_hidden(steps: Tensor, rewards: Tensor, action_size: int) -> bool:
     """Return whether two steps [N, D] with nearly the same observation and action have very different rewards [N].
 
     Such a reward may be for an earlier action, and no critic could pass it back. With steps and rewards of variance 1,
     and d the mean squared difference between a step and its nearest one:
 
         (the difference of their rewards) ^ 2 > HIDDEN_RATIO x (d + the mean of all d)
+
+    Noisy sensors keep all steps apart, so they are also compared by only the action, which comes last, and the numbers
+    that explain a part of the reward. The difference must then stand out from what the other numbers may cause.
     """
     known = (it.double().where(it.isfinite(), torch.nan) for it in (steps, rewards))
     centred = ((it - it.nanmean(0)).nan_to_num() for it in known)  # a missing reading counts as the mean
     steps, rewards = (it / (it.std(0, correction=0) + 1e-12) for it in centred)
-    distances, nearest = torch.cdist(steps, steps).fill_diagonal_(torch.inf).min(1)
-    squares = distances.square() / steps.shape[1]
-    return bool(((rewards - rewards[nearest]).square() > HIDDEN_RATIO * (squares + squares.mean() + 1e-6)).any())
+    explained = 1 - rewards[steps.argsort(dim=0, stable=True)].diff(dim=0).square().mean(0) / 2
+    explained[-action_size:] = 1
+    for inputs in (steps, steps[:, explained > 3 / len(steps) ** 0.5]):
+        distances, nearest = torch.cdist(inputs, inputs).fill_diagonal_(torch.inf).min(1)
+        squares, gaps = distances.square() / inputs.shape[1], (rewards - rewards[nearest]).square()
+        floor = 1e-6 if inputs is steps else 0.01 + gaps.median()
+        if (gaps > HIDDEN_RATIO * (squares + squares.mean() + floor)).any():
+            return True
+    return False
 
 
 class BatchWatch:
@@ -45,7 +54,7 @@ class BatchWatch:
     def __init__(self, rows: int, horizon: int, on_change: Callable[[], None]) -> None:
         """`horizon` is the longest rollout of the `rows` simulators. `on_change` is called when `seen` has changed."""
         self._horizon, self._on_change, self.seen = horizon, on_change, Seen()
-        self._judged = 0
+        self._judged = self._action_size = 0
         self.made = self.valid = 0
         """All rows so far, and those that were real steps."""
         self._rewards: list[npt.NDArray[np.float32]] | None = []
@@ -67,6 +76,7 @@ class BatchWatch:
         if self._rewards is not None and (self._judged < COMPARED_EVERY or self._judged % COMPARED_EVERY == 0):
             parts = [torch.as_tensor(each).reshape(valid.size, -1) for each in shown]
             parts = [part[:, :: 1 + part.shape[1] // MOST_INPUTS].cpu().float() for part in parts]
+            self._action_size = parts[-1].shape[1]
             self._steps.append(torch.cat(parts, 1)[valid.ravel()])
         is_dense = self._judge(rewards[valid])
         if (seen := Seen(is_dense, longest, self._lengths == {longest})) != self.seen:
@@ -84,6 +94,6 @@ class BatchWatch:
         is_rare, self._judged = are_rewards_rare(rewards, MIN_DERIVED_ROLLOUT), self._judged + 1
         if steps and not is_rare:
             chosen = torch.randperm(len(rewards), generator=torch.Generator().manual_seed(self.made))[:MOST_STEPS]
-            is_rare = is_reward_hidden(torch.cat(steps)[chosen], torch.from_numpy(rewards)[chosen])
+            is_rare = is_reward_hidden(torch.cat(steps)[chosen], torch.from_numpy(rewards)[chosen], self._action_size)
         self._rewards = None if is_rare else []
         return self._rewards is not None
