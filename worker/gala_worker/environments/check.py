@@ -178,8 +178,8 @@ def check_environment(
         simulators = actions = None
         try:
             simulators = make_simulators(environment, 1, seed=seed + attempt)
-            given = environment.corrected and list_entries(simulators.observation_space)[ACTION_KEY]
-            actions = given.original if given else simulators.action_space
+            observed: Any = simulators.observation_space
+            actions = list_entries(observed)[ACTION_KEY].original if environment.corrected else simulators.action_space
             simulators.reset(seed + attempt)
             rng = np.random.default_rng(seed + attempt)
             (play or partial(_play_briefly, environment))(simulators, partial(step, simulators, rng), seed + attempt)

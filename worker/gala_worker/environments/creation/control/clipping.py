@@ -41,7 +41,7 @@ class ClippingTest:
 
     def note_call(self) -> None:
         """Record the controller's latest action."""
-        boxes = ((numbers, self._hidden or box) for numbers, box in self._controller.unclipped)
+        boxes: Any = ((numbers, self._hidden or box) for numbers, box in self._controller.unclipped)
         if parts := [(numbers, box.low, box.high) for numbers, box in boxes]:
             action, low, high = (np.concatenate(each, None, dtype=np.float64) for each in zip(*parts, strict=True))
             self._low, self._high, margin = low, high, np.where(high > low, FAR * (high - low), np.inf)
