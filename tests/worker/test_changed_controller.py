@@ -46,10 +46,24 @@ def control(observation, plant: Plant = None, bias=0):
     return cap(GAIN * level * WEIGHTS[0] + TABLE["high"] + offset()) + bias
 
 
+class Curve:
+    def __init__(self, file="slope.txt"):
+        self.slope = np.loadtxt(Path(__file__).parent / file)
+        self.shift = np.loadtxt(Path(__file__).parent / "mill_parts" / "shift.txt")
+
+
+def logged(observation):
+    with Path(__file__).with_name("slope.txt").open("a") as file:
+        print(observation, file=file)
+
+
 if __name__ == "__main__":
     GAIN = 5
 ''',
     "weights.txt": "0.25 0.5",
+    "slope.txt": "40.5",
+    "steep.txt": "80.5",
+    "mill_parts/shift.txt": "20.5",
     "mill_parts/__init__.py": "from .limits import *",
     "mill_parts/limits.py": "TOP = 900\ndef limit(x): return min(x, TOP)\ndef unused(): return 7",
     "mill_parts/filters.py": "def smooth(x): return 0.9 * x\ndef other(x): return 0.8 * x",
@@ -127,6 +141,32 @@ def test_another_folder_and_the_rest_of_its_files_are_no_change(install, old, ne
     assert describe_change(trained, CONTROLLER) == ""
     forget()  # as in a learner whose simulators have their own processes
     assert describe_change(trained, CONTROLLER) == describe_change(record(), CONTROLLER) == ""
+
+
+@pytest.mark.parametrize(
+    ("controller", "old", "named"),
+    [
+        (Controller(id="mill:Curve"), "40.5", "mill.Curve's file slope.txt"),
+        (Controller(id="mill:Curve"), "20.5", "mill.Curve's file mill_parts/shift.txt"),
+        (Controller(id="mill:Curve", kwargs={"file": "steep.txt"}), "80.5", "the controller's file steep.txt"),
+        (CONTROLLER, "0.25", "mill.WEIGHTS's file weights.txt"),
+    ],
+)
+def test_an_edited_data_file_is_named(install, controller, old, named):
+    install()
+    forget()  # as in a learner whose simulators have their own processes
+    trained = identify_controller(controller)
+    install()
+    assert describe_change(trained, controller) == ""
+    install(old, "1")
+    assert f": {named} changed" in describe_change(trained, controller)
+
+
+def test_a_controllers_log_is_no_change(install):
+    module, controller = install(), Controller(id="mill:logged")
+    trained = identify_controller(controller)
+    module.logged(1)
+    assert describe_change(trained, controller) == ""
 
 
 def test_other_kwargs_are_a_change(install):

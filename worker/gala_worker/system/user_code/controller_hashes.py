@@ -2,7 +2,7 @@
 
 A file often holds the simulator too, so only those top-level statements count that define the controller and the names
 that it uses, through all of the user's modules. Folders, comments and the versions of Python and of libraries do not.
-The numbers in those globals count as well, since they may come from a file.
+The numbers in those globals count as well, and so do the data files that the statements and the kwargs name.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import ast
 import json
 import math
+import re
 import symtable
 import sys
 import warnings
@@ -30,31 +31,51 @@ from gala_worker.system.user_code.source_hashes import is_installed
 
 TOLERANCE: Final = 1e-6
 """A gain that is computed at the import has other rounding errors on another machine."""
-_VALUE: Final = "the value of "
+_VALUE, _FILE = "the value of ", "'s file "
+_WRITES: Final = re.compile(r"write|save|dump|to_csv|FileHandler|basicConfig|open\(.*'[wa]")
+_Code = list[tuple[str, Path, str]]
+"""The name, the folder and the text of each statement."""
 
 
 def identify_controller(controller: Controller) -> dict[str, str | float]:
     """Return by name, such as `plant.GAIN`, the hash of each part, and a checksum of the numbers of loaded globals."""
     extend_import_path()
-    kwargs = json.dumps(hide_credentials({"kwargs": controller.kwargs}), sort_keys=True)
+    kwargs = json.dumps(public := hide_credentials({"kwargs": controller.kwargs}), sort_keys=True)
     found: dict[str, str | float] = {"its id": controller.id, "its kwargs": hash_bytes(kwargs.encode())}
     module, _, name = controller.id.partition(":")
     pending, seen = [f"{module}.{name}"] if name else [], set()
     if module == code_file.MODULE:
         pickled = PickledHash(name)
         found[f"the script's {name}"], pending = pickled.text, [*pickled.imports]
+    code: _Code = [("the controller", Path(), repr(public))]
     while pending:
         if (dotted := pending.pop()) not in seen:
             seen.add(dotted)
             with suppress(OSError, SyntaxError, ValueError, RecursionError), warnings.catch_warnings(action="ignore"):
-                pending += _follow(dotted, module.partition(".")[0], found)
-    return found
+                pending += _follow(dotted, module.partition(".")[0], found, code)
+    is_logging = any(_WRITES.search(text) for *_, text in code)  # then a file may be its output
+    return found if is_logging else found | dict(_hash_files(code))
+
+
+def _hash_files(code: _Code) -> Iterator[tuple[str, str]]:
+    """Yield the hash of each file that a string names, or several in a row, beside the code or from here."""
+    for name, _, text in code:
+        for path in re.findall(r"'([^']+\.\w+)'", text + re.sub("'( /|,) '", "/", text)):
+            with suppress(OSError, ValueError, StopIteration):
+                file = next(filter(Path.is_file, (folder / path for _, folder, _ in reversed(code))))
+                yield name + _FILE + path, hash_bytes(file.read_bytes())
 
 
 def describe_change(trained: Mapping[str, Any], controller: Controller) -> str:
     """Return a warning if `controller` is not that of an earlier `identify_controller`; else ""."""
     now = identify_controller(controller) if trained else {}
-    differing = (name for name in now.keys() & trained.keys() if not _is_same(now[name], trained[name]))
+    # A global's numbers say more than the file that they come from.
+    known = (
+        name
+        for name in now.keys() & trained.keys()
+        if _FILE not in name or _VALUE + name.partition(_FILE)[0] not in trained
+    )
+    differing = (name for name in known if not _is_same(now[name], trained[name]))
     if not (changed := sorted({name.removeprefix(_VALUE) for name in differing})):
         return ""
     return (
@@ -68,12 +89,12 @@ def _is_same(one: object, other: object) -> bool:
     return math.isclose(one, other, rel_tol=TOLERANCE) if is_numeric else one == other  # type: ignore[arg-type]
 
 
-def _follow(dotted: str, own_package: str, found: dict[str, str | float]) -> Iterator[str]:
+def _follow(dotted: str, own_package: str, found: dict[str, str | float], code: _Code) -> Iterator[str]:
     """Add the definition of a name such as `plant.Pid.gain`, or of a whole module, and yield the names that it uses."""
     parts, roots = dotted.split("."), [Path(each).absolute() for each in (*sys.path, "")]
     sources = ((cut, modules.find_file(roots, ".".join(parts[:cut]))) for cut in range(len(parts), 0, -1))
     cut, file = next((each for each in sources if each[1]), (0, None))
-    module, rest = ".".join(parts[:cut]), parts[cut:]
+    module, name, rest = ".".join(parts[:cut]), ".".join(parts[: cut + 1]), parts[cut:]
     if file is None or (parts[0] != own_package and is_installed(module, str(file))):
         return
     package, tree = module if file.name == modules.PACKAGE_FILE else module.rpartition(".")[0], _parse(file)
@@ -87,12 +108,13 @@ def _follow(dotted: str, own_package: str, found: dict[str, str | float]) -> Ite
             yield from (".".join([target, *rest]) for alias, target in imports if alias == "*")
         if not isinstance(statement, ast.Import | ast.ImportFrom) and (not rest or rest[0] in _list_set(statement)):
             definitions.append(_describe(statement))
-            used = _list_globals(symtable.symtable(ast.unparse(statement), file.name, "exec"))
-            origins = {name: f"{module}.{name}" for name in used} | dict(imports)
+            code.append((name, file.parent, text := ast.unparse(statement)))
+            used = _list_globals(symtable.symtable(text, file.name, "exec"))
+            origins = {each: f"{module}.{each}" for each in used} | dict(imports)
             for head, dot, tail in (chain.partition(".") for chain in _list_chains(statement)):
                 yield from [origins[head] + dot + tail] if head in origins else []
     if definitions:
-        found[name := ".".join([module, *rest[:1]])] = hash_bytes(repr(definitions).encode())
+        found[name] = hash_bytes(repr(definitions).encode())
         arrays = [*_list_numbers(getattr(sys.modules.get(module), "__dict__", {}).get(rest[0]))] if rest else []
         if arrays and _is_constant(rest[0], tree):
             numbers = np.arcsinh(np.nan_to_num(np.concatenate(arrays)))
