@@ -9,7 +9,7 @@ import gala
 from ended_run import Run, make_plan, write_learner
 from gala_worker import evaluate
 from gala_worker.checkpointing import model_file
-from gala_worker.finalize import finalize, load_models
+from gala_worker.finalize import finalize, select_models
 from gala_worker.players import Player, load_newest
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")
@@ -79,13 +79,16 @@ def test_a_late_learner_is_not_outdated_by_another_that_it_trained_apart_from(tm
     run = Run(tmp_path, make_plan(learners=3, totalSteps=40_000))
     for rank, (steps, score) in enumerate([(40_000, 10.0), (36_000, 20.0), (24_000, 200.0)]):
         write(run, rank, {rank: steps}, score, is_finished=rank == 0)
-    assert (list(load_models(run.directory, run.plan, run.flat.schema, print)), load_offset(run)[0]) == ([2], 2)
+    assert (list(select_models(run.directory, run.plan, run.flat.schema, print)[1].kept), load_offset(run)[0]) == (
+        [2],
+        2,
+    )
 
 
 def test_a_straggler_of_a_whole_ring_is_left_out_however_good(run):
     write(run, 0, {0: 20_100, 1: 19_900}, -420.0, is_finished=True)
     write(run, 1, {0: 19_000, 1: 19_900}, -251.0)
-    assert list(load_models(run.directory, run.plan, run.flat.schema, print)) == [0]
+    assert list(select_models(run.directory, run.plan, run.flat.schema, print)[1].kept) == [0]
 
 
 def test_a_final_model_is_outdated_once_its_learner_has_trained_on(tmp_path):
@@ -95,4 +98,4 @@ def test_a_final_model_is_outdated_once_its_learner_has_trained_on(tmp_path):
     write(run, 1, {0: 900, 1: 900}, 0.0)
     write(run, 0, {0: 2000, 1: 900}, 0.0, is_finished=True)
     assert model_file.read_model(run.learner(1) / "final/model.safetensors").record["globalSteps"] == 1000
-    assert list(load_models(run.directory, run.plan, run.flat.schema, print)) == [0]
+    assert list(select_models(run.directory, run.plan, run.flat.schema, print)[1].kept) == [0]

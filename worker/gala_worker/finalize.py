@@ -56,7 +56,6 @@ from gala_worker.evaluation.final.failure_cause import Evidence, do_actions_caus
 from gala_worker.evaluation.final.scores import UNFINISHED, FinalScores
 from gala_worker.evaluation.models.model_choice import average_models, choose_models
 from gala_worker.evaluation.results.progress import throttle
-from gala_worker.evaluation.results.result import EvaluationResult, Mode
 from gala_worker.evaluation.scheduling.isolation import has_independent_instances
 from gala_worker.gossip import history
 from gala_worker.model.flat import ModelDescription, Schema
@@ -94,11 +93,11 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
     torch.set_num_threads(1)  # a fork does not inherit OpenMP's threads, and would wait for them
     sources = model_card.hash_learner_models(run_dir, plan.stateful_ranks)
     schema = _find_schema(run_dir, plan)
-    found_models, related = _select_models(run_dir, plan, schema, progress)
+    found_models, related = select_models(run_dir, plan, schema, progress)
     models = {rank: found_models[rank] for rank in related.kept}
     progress({"event": "averaging", "ranks": sorted(models)})
     tensors = average_models(models, related.kept)
-    card = make_card(plan, models, schema.hash, {}) | related.to_json() | {model_card.SOURCES: sources}
+    card = make_card(plan, models, schema.hash) | related.to_json() | {model_card.SOURCES: sources}
     # The run has reached its total even if a late learner's model is the best.
     reached = min(max(_steps(model) or 0 for model in found_models.values()), plan.total_steps)
     card["globalSteps"] = max(card["globalSteps"], reached)
@@ -232,7 +231,7 @@ def _find_schema(run_dir: Path, plan: RunPlan) -> Schema:
     """Return the schema that most of the learners' models have. It needs no environment, which may be unavailable."""
     votes: Counter[Schema] = Counter()
     for rank in plan.stateful_ranks:
-        with suppress(CheckpointError):  # `load_models` reports it
+        with suppress(CheckpointError):  # `select_models` reports it
             model = model_file.load_model(_model_path(run_dir, rank))
             keys = tuple(sorted(model.tensors))
             shapes = tuple(tuple(model.tensors[key].shape) for key in keys)
@@ -247,20 +246,10 @@ def _model_path(run_dir: Path, rank: int) -> Path:
     return run_dir / names.learner_directory(rank) / names.FINAL_DIRECTORY / names.MODEL_FILE
 
 
-def load_models(run_dir: Path, plan: RunPlan, schema: Schema, progress: Progress) -> dict[int, StoredModel]:
-    """Load the learners' final models by rank. Each model that cannot be averaged is reported to `progress`.
-
-    Raises:
-        RunError: no model is usable.
-    """
-    models, related = _select_models(run_dir, plan, schema, progress)
-    return {rank: models[rank] for rank in related.kept}
-
-
-def _select_models(
+def select_models(
     run_dir: Path, plan: RunPlan, schema: Schema, progress: Progress
 ) -> tuple[dict[int, StoredModel], RelatedModels]:
-    """Return each learner's last model, and the choice among them."""
+    """Return each learner's last model, and the choice among them. Raises: RunError if no model is usable."""
     models: dict[int, StoredModel] = {}
     for rank in plan.stateful_ranks:
         path = _model_path(run_dir, rank)
@@ -307,10 +296,8 @@ def _load_later_checkpoint(run_dir: Path, rank: int, schema: Schema, final: Stor
     return model_file.extract_model(found, schema, order, record) if is_usable else None
 
 
-def make_card(
-    plan: RunPlan, models: dict[int, StoredModel], schema_hash: str, results: dict[Mode, EvaluationResult]
-) -> dict[str, Any]:
-    """Return the content of final/card.json: the model's origin, package versions and scores."""
+def make_card(plan: RunPlan, models: dict[int, StoredModel], schema_hash: str) -> dict[str, Any]:
+    """Return the content of final/card.json: the model's origin and package versions, without scores yet."""
     title = scores.atari_title(plan.spec.environment.id)
     bundle = plan.spec.code.bundle if plan.spec.code else None
     return {
@@ -327,7 +314,7 @@ def make_card(
         "versions": package_versions(),
         "finishedAt": datetime.now(UTC).isoformat(timespec="seconds"),
         "schema": schema_hash,
-        "evaluation": {mode: result.document() for mode, result in results.items()},
+        "evaluation": {},
         "human": scores.REFERENCE_SCORES[title]._asdict() if title else None,
     }
 

@@ -17,7 +17,7 @@ from gala.spec import parse
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.model_file import export_model
 from gala_worker.checkpointing.state import Counters
-from gala_worker.finalize import load_models
+from gala_worker.finalize import select_models
 from gala_worker.rollout import RolloutInterrupted
 from gala_worker.system.network.loop_thread import LoopThread
 from ports import hold_port
@@ -217,7 +217,7 @@ def test_a_learner_that_begins_when_the_others_end_is_not_averaged_with_them(
             run = learner.algorithm.plan
             export_model(tmp_path / f"learner-{learner.rank}", learner.flat, run, learner.rank, learner.counters)
     log_lines: list[dict[str, Any]] = []
-    assert list(load_models(tmp_path, run, first.flat.schema, log_lines.append)) == [0]
+    assert list(select_models(tmp_path, run, first.flat.schema, log_lines.append)[1].kept) == [0]
     assert [line["reason"] for line in log_lines] == ["it ended at 205 of 1,000 steps"]
 
 
