@@ -60,7 +60,8 @@ def test_each_position_and_kind_counts_by_itself(flaky, deterministic):
 
 def test_a_best_model_lacks_the_readings_that_came_later(flaky):
     flaky.keep_best(0, 0.0, 1.0)
-    model = gala.load(flaky.directory, FlakyOven(), best=True)
+    with pytest.warns(UserWarning, match="has no verdict, and may be worse than the controller"):
+        model = gala.load(flaky.directory, FlakyOven(), best=True)
     assert flag_corrected(model, np.float32([[0, NAN, 0], [0, 0, INF]])) == [True, False]
 
 

@@ -121,6 +121,16 @@ def test_the_controller_holds_until_an_extended_run_has_passed(tmp_path):
     assert model_card.read_metadata(tmp_path / "final/model.safetensors")["format"] == model_file.FORMAT
 
 
+def test_a_correction_that_has_passed_holds_until_the_next_verdict(tmp_path):
+    run = make_biased(tmp_path, -0.2, totalSteps=2000)
+    assert finalize.finalize(tmp_path)["controller"]["verdict"] == "better"
+    passed = act(tmp_path)
+    set_bias(run, 0.3)
+    run.save_checkpoint(0, 0.0, 1500)
+    assert (act(tmp_path) == passed).all()
+    assert (act(tmp_path, trained=True) > POWER).all()
+
+
 def test_a_higher_return_does_not_excuse_a_broken_limit(tmp_path):
     evaluation = {"episodes": 6, "limits": [{"key": "power", "atLeast": POWER}]}
     make_biased(tmp_path, -0.2, plant="corrected_run:MeteredOven", evaluation=evaluation)

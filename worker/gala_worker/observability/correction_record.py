@@ -101,4 +101,6 @@ def list_warnings(record: Mapping[str, Any], controller: Controller, option: str
     found = [describe_change(mapping(record, KEY, CONTROLLER), controller)]
     if (reason := text(record, FALLBACK)) and not trained:
         found.append(f"this model is the controller itself, and {option} gives the trained correction ({reason})")
+    elif "evaluation" in record and not trained:
+        found.append("the best intermediate correction has no verdict, and may be worse than the controller")
     return [*filter(None, found)]

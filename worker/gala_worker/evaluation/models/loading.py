@@ -115,8 +115,8 @@ def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan, *, trained: 
     """Load the final model into `evaluator` or, if checkpoints are newer, the average of the newest checkpoints.
 
     Checkpoints are newer while a run is unfinished or has been extended. They are chosen and averaged as for the final
-    model, with a warning in the log if learners have trained apart. A final model that is the controller itself
-    holds until the next verdict, unless the `trained` correction is asked for.
+    model, with a warning in the log if learners have trained apart. A correction's final model holds until the
+    next verdict, unless the `trained` one is asked for.
 
     Raises:
         RunError: the run has neither a final model nor a usable checkpoint.
@@ -135,9 +135,8 @@ def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan, *, trained: 
     steps = max((found.global_steps for found in newest.values()), default=0)
     of_model = steps if model is None else safe_json.count(model.record.get("globalSteps")) or steps
     # A straggler that was stopped after the run had completed may have a later checkpoint; the final model wins.
-    if model is not None and (
-        of_model >= min(steps, plan.total_steps) or (model_file.FALLBACK in model.record and not trained)
-    ):
+    is_held = plan.spec.environment.corrected is not None and not trained
+    if model is not None and (is_held or of_model >= min(steps, plan.total_steps)):
         _load(evaluator, model, str(final))
         return _guard(evaluator, run_dir, plan, ModelSource("final model", of_model, model.record), trained=trained)
     due = plan.spec.checkpoint
