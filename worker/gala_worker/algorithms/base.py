@@ -141,7 +141,9 @@ class Algorithm(ABC):
         assert stepper is not None
         hyper, (clips, normalisation) = spec.hyperparameters, configure_rewards(spec, counters.return_statistics)
         if (batch := self.mode.batch) is not None:
-            self.batch_watch = BatchWatch(len(stepper.columns), batch.horizon, self._decide_again)
+            self.batch_watch = BatchWatch(
+                len(stepper.columns), batch.horizon, self._decide_again, lambda: self.plan.spec
+            )
         collector = self.consumer = Collector(
             stepper,
             clip_rewards=clips,

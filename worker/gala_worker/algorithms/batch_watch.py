@@ -10,7 +10,8 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
-from gala.spec.batch import Seen
+from gala.spec import RunSpec
+from gala.spec.batch import Seen, derive_batch
 from gala.spec.defaults import MIN_DERIVED_ROLLOUT
 from gala_worker.algorithms.updates.credit import are_rewards_rare
 from gala_worker.environments.base import Flags
@@ -51,9 +52,9 @@ def is_reward_hidden(steps: Tensor, rewards: Tensor, action_size: int) -> bool:
 class BatchWatch:
     """Follows a collector's segments. Rewards count as rare until they prove dense, and for good once they are rare."""
 
-    def __init__(self, rows: int, horizon: int, on_change: Callable[[], None]) -> None:
+    def __init__(self, rows: int, horizon: int, on_change: Callable[[], None], get_spec: Callable[[], RunSpec]) -> None:
         """`horizon` is the longest rollout of the `rows` simulators. `on_change` is called when `seen` has changed."""
-        self._horizon, self._on_change, self.seen = horizon, on_change, Seen()
+        self._horizon, self._on_change, self._get_spec, self.seen = horizon, on_change, get_spec, Seen()
         self._judged = self._action_size = 0
         self.made = self.valid = 0
         """All rows so far, and those that were real steps."""
@@ -73,7 +74,12 @@ class BatchWatch:
         self._ages = totals[-1] - began[-1]
         longest = max([min(int(self._ages.max()), self._horizon), *self._lengths])
         longest *= bool(self._lengths) or longest == self._horizon
-        if self._rewards is not None and (self._judged < COMPARED_EVERY or self._judged % COMPARED_EVERY == 0):
+        if self._rewards == [] and (self._judged < COMPARED_EVERY or self._judged % COMPARED_EVERY == 0):
+            shortest = derive_batch(self._get_spec(), len(self._ages))
+            is_compared = shortest is not None and shortest.rollout_length < self._horizon
+        else:
+            is_compared = bool(self._steps)
+        if is_compared:
             parts = [torch.as_tensor(each).reshape(valid.size, -1) for each in shown]
             parts = [part[:, :: 1 + part.shape[1] // MOST_INPUTS].cpu().float() for part in parts]
             self._action_size = parts[-1].shape[1]
