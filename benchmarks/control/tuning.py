@@ -25,11 +25,12 @@ def measure_tuning(task: str, env: Env, seed: int, steps: int) -> dict[str, Any]
     search = cma.CMAEvolutionStrategy(np.zeros(TASKS[task].gains), FIRST_SPREAD, {"seed": seed + 1, "verbose": -9})
     with closing(RecordEpisodeStatistics(TASKS[task].make(), steps)) as training:
         while sum(training.length_queue) < steps:
-            scenario, candidates, costs = int(rng.integers(FIRST_TRAINING_SCENARIO, 2**31)), search.ask(), []
-            for candidate in candidates:
-                total, has_failed = play_episode(training, make_controller(task, training, np.exp(candidate)), scenario)
-                costs, failures = [*costs, -total], failures + has_failed
-            search.tell(candidates, costs)
+            scenario, candidates = int(rng.integers(FIRST_TRAINING_SCENARIO, 2**31)), search.ask()
+            played = [
+                play_episode(training, make_controller(task, training, np.exp(it)), scenario) for it in candidates
+            ]
+            search.tell(candidates, [-total for total, _ in played])
+            failures += sum(has_failed for _, has_failed in played)
     factors = np.exp(search.result.xfavorite)
     returns = play(env, make_controller(task, env, factors), TASKS[task].episodes)
     return {"returns": returns, "checks": [], "failures": failures, "factors": factors.round(3).tolist()}

@@ -113,7 +113,9 @@ def _step_sac(policy: SoftActorCritic, rows: Tensor, device: torch.device, dtype
 def _differentiate_model(policy: ModelBasedActor, observations: Tensor, device: torch.device) -> list[Tensor]:
     """Return each layer's gradient of the three losses. The actions and rewards between observations are seeded."""
     policy, length = copy.deepcopy(policy).to(device), segments.LENGTH + 1
-    states = policy.prepare(observations[: length + 1].flatten(0, 1).to(device)).unflatten(0, (length + 1, -1))
+    states = policy.prepare(observations[: length + 1].flatten(0, 1).to(device)).view(
+        length + 1, observations.shape[1], -1
+    )
     shape = (length, states.shape[1], policy.actions.num_outputs)
     outputs = torch.randn(shape, generator=torch.Generator().manual_seed(0)).tanh().to(device)
     world, actuator, rewards = policy.world, Actuator(policy), outputs[..., 0]

@@ -48,7 +48,8 @@ class Examples(NamedTuple):
 
     def select(self, rows: Tensor, length: int = LENGTH) -> Examples:
         """Return the first `length` steps of the segments `rows` [E, N]."""
-        return Examples(*(each[:length].index_select(1, rows.flatten()).unflatten(1, rows.shape) for each in self))
+        chosen = (each[:length].index_select(1, rows.flatten()) for each in self)
+        return Examples(*(torch.unflatten(each, 1, rows.shape) for each in chosen))
 
     @property
     def is_held_out(self) -> Tensor:
@@ -132,7 +133,9 @@ def _predict_steps(model: WorldPredictor, examples: Examples) -> tuple[Tensor, T
     with torch.no_grad():
         following, move = model.advance(states, efforts, Move(*before))
     results = following, *model.judge(following, move)
-    following, outputs, logits = (each.unflatten(1, (len(examples.states), -1)).transpose(0, 1) for each in results)
+    following, outputs, logits = (
+        torch.unflatten(each, 1, (len(examples.states), -1)).transpose(0, 1) for each in results
+    )
     return following, outputs, logits
 
 
@@ -145,7 +148,7 @@ def measure_errors(model: WorldPredictor, examples: Examples) -> Tensor:
     following, outputs, _ = _predict_steps(model, examples)
     size, rewards = model.scales.change_size, examples.rewards.asinh()
     of_states = [((each - examples.following) / size).abs().mean(-1) for each in (following, examples.states)]
-    pairs = torch.stack((*of_states, (outputs - rewards).abs(), rewards.abs())).unflatten(0, (2, 1, 2))
+    pairs = torch.unflatten(torch.stack((*of_states, (outputs - rewards).abs(), rewards.abs())), 0, (2, 1, 2))
     counts = torch.stack((examples.has_following, examples.exists))[:, None]
     counts = counts & torch.stack((examples.is_held_out, ~examples.is_held_out))
     errors, untrained = (pairs * counts[:, :, None]).flatten(3).sum(-1).unbind(-1)

@@ -71,7 +71,7 @@ class Imagination:
         means, changes, efforts, following, *moves = (torch.stack(each, 1) for each in zip(*steps, strict=True))
 
         outcomes = model.judge(following.flatten(1, 2), Move(*(each.flatten(1, 2) for each in moves)))
-        outputs, logits = (each.unflatten(1, (self.horizon, -1)) for each in outcomes)
+        outputs, logits = (torch.unflatten(each, 1, (self.horizon, -1)) for each in outcomes)
         rewards, lasts = outputs.clamp(*self._bounds).sinh() + self._usual, torch.sigmoid(-logits)
         discounts, later, returns = self._discount * lasts, self._world.estimate_values(state), []
         centred = rewards - (1 - discounts) * self._usual * self._span

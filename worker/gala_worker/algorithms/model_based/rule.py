@@ -127,7 +127,7 @@ class ModelBasedRule:
         model = WorldPredictor(world, learns=False)
         self._examples = fitting.make_examples(model, drawn, actuator)
         extremes = [find(each.rewards) for each in experience.sources.values() for find in (np.min, np.max)]
-        rewards = upload(np.float32(extremes).clip(*bounds), self._policy.device)
+        rewards = upload(np.array(extremes, np.float32).clip(*bounds), self._policy.device)
         self._imagination = imagination.Imagination(world, actuator, self._hyper.discount, rewards)
 
         held_out, learned = fitting.measure_errors(model, self._draw(ROUND_SEGMENTS // 2, length=1)).cpu().unbind(1)
@@ -147,7 +147,7 @@ class ModelBasedRule:
         question = self._imagination, self._draw(CHECK_STARTS, length=1), self._policy.compute_means
         self._actor.scale(self._policy.policy_head.parameters(), trust.choose_share(*question))
         gain, positions = trust.predict_gain(*question), experience.buffer.steps.positions
-        episode_steps = len(positions) / max(1, np.count_nonzero(positions == 0))
+        episode_steps = len(positions) / max(1, int(np.count_nonzero(positions == 0)))
         self._fields["predictedGain"] = gain * episode_steps * float(self._world.scales.reward_size)
 
     def finish_steps(self, experience: Experience) -> list[float]:

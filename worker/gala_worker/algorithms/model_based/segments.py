@@ -86,5 +86,5 @@ def draw(
     numbers = steps.observations, steps.next_observations, steps.actions, steps.rewards.clip(*reward_bounds)
     flags = steps.terminated, exists, exists & steps.has_next & ~steps.terminated, folds
     tensors = [upload(each.swapaxes(0, 1).copy(), policy.device) for each in (*numbers, *flags)]
-    tensors[:2] = (policy.prepare(each.flatten(0, 1)).unflatten(0, each.shape[:2]) for each in tensors[:2])
+    tensors[:2] = (policy.prepare(each.flatten(0, 1)).view(*each.shape[:2], -1) for each in tensors[:2])
     return Segments(*tensors)

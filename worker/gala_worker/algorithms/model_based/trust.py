@@ -42,10 +42,10 @@ def compute_pull(error: float, steps: float) -> float:
 
 def choose_share(imagination: Imagination, starts: Examples, act: Callable[[Tensor], Tensor]) -> float:
     """Return the best of the `SHARES` of a correction. Gradients do not lead out of one whose rollouts all fail."""
-    shares = upload(np.float32(SHARES).repeat(starts.rewards.shape[-1])[:, None], starts.rewards.device)
+    shares = upload(np.array(SHARES, np.float32).repeat(starts.rewards.shape[-1])[:, None], starts.rewards.device)
     repeated = Examples(*(torch.cat([each] * len(SHARES), 2) for each in starts))
     returns = imagination.play(repeated, lambda states: shares * act(states)).returns[:, 0]
-    returns = returns.unflatten(1, (len(SHARES), -1)) / imagination.horizon
+    returns = torch.unflatten(returns, 1, (len(SHARES), -1)) / imagination.horizon
     gains = returns - returns[:, -1:]
     counted = torch.where(gains > 0, MAX_GAIN * torch.tanh(gains / MAX_GAIN), gains).mean((0, 2))
     return SHARES[int(counted.nan_to_num(-math.inf).argmax())]

@@ -25,7 +25,9 @@ class AveragedAdam:
         self._saved = [torch.empty_like(each) for each in self._values]
         sizes = [each.numel() for each in self._values]
         self._lead = self._values[0].new_zeros(sum(sizes))
-        self._leads = [part.view_as(each) for part, each in zip(self._lead.split(sizes), self._values, strict=True)]
+        self._leads = [
+            part.view_as(each) for part, each in zip(torch.split(self._lead, sizes), self._values, strict=True)
+        ]
         self._adam = Adam(self._lead, epsilon=EPSILON)
         self.state = {**self._adam.state, LEAD: self._lead}
         self.finish_steps = self._adam.finish_steps
