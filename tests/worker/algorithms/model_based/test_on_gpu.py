@@ -14,6 +14,7 @@ from gala.spec import Policy
 from gala_worker.algorithms.model_based.rule import ModelBasedRule
 from gala_worker.gpu_check import model_checks
 from gala_worker.model import make_policy
+from gala_worker.system.hardware.device import choose_device, configure_torch
 from gpu_process import on_fake_gpu, on_gpu
 from network_cases import events
 
@@ -47,7 +48,8 @@ def measure_difference():
     for each in made.parameters():  # the outputs of an untrained model depend on none of its layers
         each.data += 0.02 * torch.randn(each.shape, generator=generator)
     observations = torch.randn(model_checks.COMPARED_STEPS, 4, 3, generator=generator)
-    return model_checks.measure_difference(made, observations, torch.device("cuda"), torch.float32)
+    configure_torch(device := choose_device(0, 1))
+    return model_checks.measure_difference(made, observations, device, torch.float32)
 
 
 @on_gpu
