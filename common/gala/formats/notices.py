@@ -109,6 +109,19 @@ def read_event(record: Mapping[str, Any]) -> Notice | None:
     return parse_notice(record.get(EVENT_KIND), record.get("text")) if record.get("event") == "notice" else None
 
 
+def read_events(records: Iterable[Mapping[str, Any]]) -> list[Notice]:
+    """Return the notices in a learner's records. Of a finished run that trained on, only those since then."""
+    notices: list[Notice] = []
+    finished, outdated = 0, 0
+    for record in records:
+        notices += filter(None, [read_event(record)])
+        if record.get("event") == "finished":
+            finished = len(notices)
+        elif record.get("event") == "started":
+            outdated = finished
+    return notices[outdated:]
+
+
 def select_notices(notices: Iterable[Notice], limit: int = MAX_NOTICES) -> list[Notice]:
     """Return the first `limit` notices that repeat no earlier one, in order.
 

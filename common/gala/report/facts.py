@@ -116,7 +116,7 @@ def get_network(run: Run) -> str:
 
 def get_notices(run: Run) -> list[str]:
     """Return the distinct notices of the learners and of the card. Those of an earlier card say so."""
-    own = [it for one in run.learners for it in map(notices.read_event, one.events) if it]
+    own = [it for one in run.learners for it in notices.read_events(one.events)]
     limit, steps = notices.MAX_KEPT_NOTICES, get_integer(run.card, "globalSteps") or 0
     earlier = "" if get_final_card(run) else f"from before the run was extended, at {steps:,} steps: "
     found = notices.select_notices((*own, *notices.read_notices(run.card, limit)), limit)

@@ -122,3 +122,11 @@ def test_an_extended_run_has_no_verdict_and_marks_its_earlier_notices(run: Synth
     page = write(tmp_path, run).text
     assert "Notice: a slow link Notice: from before the run was extended, at 6,000 steps: the final model is" in page
     assert not re.search("Worse|Single episodes|peak", page)
+
+
+@pytest.mark.usefixtures("no_figures")
+def test_a_run_that_has_trained_on_drops_the_notices_of_its_first_end(run: SyntheticRun, tmp_path: Path) -> None:
+    for event, text in [("notice", "too few steps"), ("finished", ""), ("notice", "a slow link"), ("started", "")]:
+        run.append(0, json.dumps({"kind": "event", "event": event, "text": text}) + "\n")
+    page = write(tmp_path, run).text
+    assert ("Notice: too few steps" in page, "Notice: a slow link" in page) == (False, True)

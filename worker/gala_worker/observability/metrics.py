@@ -29,7 +29,7 @@ import torch
 from gala import names
 from gala.formats import metric_records
 from gala.formats.complaints import CONTINUES
-from gala.formats.notices import EVENT_KIND, Kind, Notice, read_event
+from gala.formats.notices import EVENT_KIND, Kind, Notice, read_events
 from gala.support import safe_json
 from gala_worker.observability.prometheus import LatestValues
 from gala_worker.observability.tensorboard import EventFile
@@ -224,16 +224,8 @@ def read_records(path: Path, kind: str) -> Iterator[dict[str, Any]]:
 
 
 def read_notices(path: Path) -> list[Notice]:
-    """Return the notices in a metrics.jsonl. Of a finished run that trained on, only those since then."""
-    notices: list[Notice] = []
-    finished, outdated = 0, 0
-    for record in read_records(path, "event"):
-        notices += filter(None, [read_event(record)])
-        if record.get("event") == "finished":
-            finished = len(notices)
-        elif record.get("event") == "started":
-            outdated = finished
-    return notices[outdated:]
+    """Return the notices in a metrics.jsonl that still hold."""
+    return read_events(read_records(path, "event"))
 
 
 def to_json(value: Any) -> Any:
