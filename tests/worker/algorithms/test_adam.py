@@ -84,15 +84,6 @@ def test_restoring_the_state_resumes_exactly() -> None:
     assert torch.equal(first, second)
 
 
-def test_wrong_shapes_and_types_are_refused() -> None:
-    with pytest.raises(ValueError, match="flat float32"):
-        Adam(torch.zeros(2, 2), epsilon=EPSILON)
-    with pytest.raises(ValueError, match="flat float32"):
-        Adam(torch.zeros(4, dtype=torch.float64), epsilon=EPSILON)
-    with pytest.raises(ValueError, match=r"gradient must be \[4\]"):
-        Adam(torch.zeros(4), epsilon=EPSILON).step(torch.zeros(1), learning_rate=1.0, max_gradient_norm=1.0)
-
-
 def test_a_long_memory_averages_the_squares_of_all_steps_alike() -> None:
     optimizer = Adam(start(), epsilon=EPSILON)
     optimizer.memory, gradients = 1000.0, [start(seed) * (30 if seed == 1 else 1) for seed in range(300)]

@@ -96,19 +96,3 @@ def test_a_rollout_without_a_valid_transition_changes_nothing() -> None:
     loss.total.backward()
     for name in ("log_prob", "values", "entropy"):
         assert torch.equal(arguments[name].grad, torch.zeros(5, 4))  # type: ignore[arg-type]
-
-
-@pytest.mark.parametrize("name", ["entropy", "values", "returns", "advantages", "valid"])
-def test_unequal_shapes_are_refused_even_where_they_would_broadcast(name: str) -> None:
-    arguments = rollout(0, 5, 4)
-    arguments[name] = arguments[name][:1]
-    with pytest.raises(ValueError, match=rf"{name} must be \[T, B\]"):
-        loss_of(arguments)
-
-
-def test_flat_rollouts_and_weights_instead_of_flags_are_refused() -> None:
-    with pytest.raises(ValueError, match="log_prob must be"):
-        loss_of({name: tensor.flatten() for name, tensor in rollout(0, 5, 4).items()})
-    arguments = rollout(0, 5, 4)
-    with pytest.raises(ValueError, match="valid must be bool"):
-        loss_of(arguments | {"valid": arguments["valid"].float()})

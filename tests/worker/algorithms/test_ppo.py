@@ -102,14 +102,6 @@ def test_the_contents_of_dummy_transitions_do_not_matter(junk: float) -> None:
     assert_dummies_do_not_matter(arguments(5, 5, 4), loss_of, junk)
 
 
-def test_unequal_shapes_and_weights_instead_of_flags_are_refused() -> None:
-    given = arguments(0, 5, 4)
-    with pytest.raises(ValueError, match=r"entropy must be \[T, B\]"):
-        loss_of(given | {"entropy": given["entropy"][:1]})
-    with pytest.raises(ValueError, match="valid must be bool"):
-        loss_of(given | {"valid": given["valid"].float()})
-
-
 def test_normalised_advantages_have_mean_0_and_deviation_1_over_the_valid_ones() -> None:
     given = arguments(3, 5, 16)
     given["advantages"][~given["valid"]] = math.nan
@@ -258,12 +250,6 @@ def test_equal_seeds_give_equal_updates_and_the_recorded_rollout_stays_as_it_is(
     assert first.ppo.update(first.rollout, 0.0).step == second.ppo.update(second.rollout, 0.0).step
     assert torch.equal(first.flat.vector, second.flat.vector)
     assert torch.equal(first.rollout.recording.observations, before)
-
-
-def test_a_rollout_that_was_not_recorded_is_refused() -> None:
-    learner = Learner()
-    with pytest.raises(ValueError, match="recorded"):
-        learner.ppo.update(dataclasses.replace(learner.rollout, recording=None), 0.0)
 
 
 def test_a_recurrent_policy_has_at_most_one_minibatch_per_simulator() -> None:

@@ -154,29 +154,6 @@ def test_targets_are_constants_although_values_carry_a_graph() -> None:
         assert not result.advantages.requires_grad
 
 
-@pytest.mark.parametrize(
-    ("position", "replacement", "message"),
-    [
-        (0, torch.zeros(5), r"rewards must be \[T, B\]"),
-        (0, torch.zeros(0, 4), "T >= 1"),
-        (0, torch.zeros(5, 4, dtype=torch.float64), "rewards must be float32"),
-        (1, torch.zeros(5, 4), r"values must be \[T \+ 1, B\]"),
-        (1, torch.zeros(6, 1), r"values must be \[T \+ 1, B\]"),
-        (2, torch.zeros(5, 1, dtype=torch.bool), r"terminated must be \[T, B\]"),
-        (3, torch.zeros(5, 4), "truncated must be bool"),
-    ],
-)
-def test_wrong_shapes_and_types_are_refused(position: int, replacement: torch.Tensor, message: str) -> None:
-    arguments = tensors(random_rollout(0, 5, 4))
-    arguments[position] = replacement
-    if message == "T >= 1":
-        arguments = [torch.zeros(0, 4), torch.zeros(1, 4), *[torch.zeros(0, 4, dtype=torch.bool)] * 2]
-    with pytest.raises(ValueError, match=message):
-        n_step_returns(*arguments, DISCOUNT)
-    with pytest.raises(ValueError, match=message):
-        gae(*arguments, DISCOUNT, 0.9)
-
-
 @pytest.mark.parametrize("gae_lambda", [None, 0.9])
 def test_nan_after_an_episode_end_does_not_reach_earlier_targets(gae_lambda: float | None) -> None:
     rewards, values, never, _ = tensors(random_rollout(7, 6, 2))

@@ -126,14 +126,3 @@ def test_restoring_the_average_resumes_exactly() -> None:
     for each in (optimizer, resumed):
         each.step(start(2), learning_rate=1e-3, max_gradient_norm=0.5)
     assert torch.equal(first, second)
-
-
-def test_wrong_shapes_and_types_are_refused() -> None:
-    with pytest.raises(ValueError, match="flat float32"):
-        RMSprop(torch.zeros(2, 2), decay=DECAY, epsilon=EPSILON)
-    with pytest.raises(ValueError, match="flat float32"):
-        RMSprop(torch.zeros(4, dtype=torch.bfloat16), decay=DECAY, epsilon=EPSILON)
-    with pytest.raises(ValueError, match=r"gradient must be \[4\]"):
-        RMSprop(torch.zeros(4), decay=DECAY, epsilon=EPSILON).step(
-            torch.zeros(1), learning_rate=1.0, max_gradient_norm=1.0
-        )

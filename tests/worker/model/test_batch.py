@@ -110,18 +110,3 @@ def test_the_observation_statistics_are_left_alone() -> None:
     before = flat.vector.clone()
     forward_batch(policy, *recorded(VECTOR))
     assert torch.equal(flat.vector, before)
-
-
-def test_shapes_that_do_not_fit_are_refused() -> None:
-    policy, _ = build(VECTOR, recurrent=True)
-    observations, starts = recorded(VECTOR)
-    with pytest.raises(ValueError, match="observations must be"):
-        forward_batch(policy, observations[0])
-    with pytest.raises(ValueError, match="observations must be"):
-        forward_batch(policy, observations[:0])
-    with pytest.raises(ValueError, match="starts must be bool"):
-        forward_batch(policy, observations, starts[:1])
-    with pytest.raises(ValueError, match="starts must be bool"):
-        forward_batch(policy, observations, starts.float())
-    with pytest.raises(ValueError, match="state must be"):
-        forward_batch(policy, observations, starts, torch.zeros(1, 64))

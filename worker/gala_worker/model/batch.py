@@ -43,15 +43,9 @@ def forward_batch(
     updated. `compute_type` is the precision of the trunks, float32 or bfloat16, as during acting.
 
     Shapes: observations [T, B, ...], where T includes the bootstrap row if one was recorded; starts bool [T, B];
-    state [B, H], or None for the initial one. Raises: ValueError if they are inconsistent.
+    state [B, H], or None for the initial one.
     """
-    if observations.ndim < 3 or min(observations.shape) < 1:
-        raise ValueError(f"observations must be [T, B, ...] with no empty axis, got {list(observations.shape)}")
-    steps, batch = shape = observations.shape[:2]
-    if starts is not None and (starts.shape != (steps, batch) or starts.dtype != torch.bool):
-        raise ValueError(f"starts must be bool [T, B] = {[steps, batch]}, got {starts.dtype} {list(starts.shape)}")
-    if state is not None and (initial := policy.initial_state(batch)) is not None and state.shape != initial.shape:
-        raise ValueError(f"state must be [B, H] = {list(initial.shape)}, got {list(state.shape)}")
+    shape = observations.shape[:2]
     starts = observations.new_zeros(shape, dtype=torch.bool) if starts is None and policy.memory is not None else starts
     return split_steps(
         policy.run(policy.prepare_inputs(observations.flatten(0, 1)), state, starts, compute_type), shape

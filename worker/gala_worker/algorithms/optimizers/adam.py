@@ -31,10 +31,6 @@ class Adam:
     """
 
     def __init__(self, parameters: Tensor, *, epsilon: float) -> None:
-        if parameters.ndim != 1 or parameters.dtype != torch.float32:
-            raise ValueError(
-                f"parameters must be a flat float32 tensor, got {parameters.dtype} {list(parameters.shape)}"
-            )
         self._parameters = parameters.detach()
         self._epsilon = epsilon
         self._scratch = torch.empty_like(self._parameters)
@@ -57,12 +53,7 @@ class Adam:
         """Take one step with `gradient` [P], clipped to `max_gradient_norm`, and return its norm. It is not modified.
 
         A non-finite gradient changes nothing, as in `RMSprop.step`; the caller detects it from the returned norm.
-
-        Raises:
-            ValueError: the gradient has the wrong shape.
         """
-        if gradient.shape != self._parameters.shape:
-            raise ValueError(f"gradient must be {list(self._parameters.shape)}, got {list(gradient.shape)}")
         gradient = gradient.detach() if gradient.requires_grad else gradient
         if self._arrays is not None:
             return self._step_in_numpy(gradient.numpy(), learning_rate, max_gradient_norm)

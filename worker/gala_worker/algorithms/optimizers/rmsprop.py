@@ -47,10 +47,6 @@ class RMSprop:
     """
 
     def __init__(self, parameters: Tensor, *, decay: float, epsilon: float) -> None:
-        if parameters.ndim != 1 or parameters.dtype != torch.float32:
-            raise ValueError(
-                f"parameters must be a flat float32 tensor, got {parameters.dtype} {list(parameters.shape)}"
-            )
         self._parameters = parameters.detach()
         self._decay = decay
         self._epsilon = epsilon
@@ -72,8 +68,6 @@ class RMSprop:
         A non-finite gradient changes nothing, so that one bad rollout cannot destroy the parameters of the whole ring.
         The caller detects it from the returned norm.
         """
-        if gradient.shape != self._parameters.shape:
-            raise ValueError(f"gradient must be {list(self._parameters.shape)}, got {list(gradient.shape)}")
         gradient = gradient.detach() if gradient.requires_grad else gradient
         if self._arrays is not None:
             return self._step_in_numpy(gradient.numpy(), learning_rate, max_gradient_norm, measure_update)

@@ -44,11 +44,7 @@ def a2c_loss(
     steps of autoreset) are ignored whatever they contain. If none is valid, the loss and its gradient are zero.
 
     Shapes: all [T, B]; valid is bool.
-
-    Raises:
-        ValueError: the shapes differ.
     """
-    _check(log_prob, entropy, values, returns, advantages, valid)
     # Mask invalid entries before any arithmetic, so that not even a NaN in them reaches a sum or a gradient.
     zero = values.new_zeros(())
     log_prob, entropy, values, returns, advantages = (
@@ -84,8 +80,6 @@ def ppo_loss(
     policy = -mean(min(ratio * A, clip(ratio, 1 - clip_range, 1 + clip_range) * A)),
     where ratio = exp(log_prob - behaviour_log_prob). Each transition may have its own `clip_range`.
     """
-    if behaviour_log_prob.shape != valid.shape:
-        raise ValueError(f"behaviour_log_prob must be {list(valid.shape)}, got {list(behaviour_log_prob.shape)}")
 
     def clipped(log_prob: Tensor, advantages: Tensor) -> Tensor:
         ratio = torch.exp(log_prob - torch.where(valid, behaviour_log_prob.detach(), 0.0))
@@ -140,14 +134,3 @@ def compute_explained_variance(returns: Tensor, advantages: Tensor, valid: Tenso
         return torch.where(valid, centred, 0.0).square().sum()
 
     return 1.0 - sum_of_squares(advantages) / sum_of_squares(returns)
-
-
-def _check(log_prob: Tensor, *others: Tensor) -> None:
-    if log_prob.ndim != 2:
-        raise ValueError(f"log_prob must be [T, B], got {list(log_prob.shape)}")
-    names = ("entropy", "values", "returns", "advantages", "valid")
-    for name, tensor in zip(names, others, strict=True):
-        if tensor.shape != log_prob.shape:
-            raise ValueError(f"{name} must be [T, B] = {list(log_prob.shape)}, got {list(tensor.shape)}")
-    if others[-1].dtype != torch.bool:
-        raise ValueError(f"valid must be bool, got {others[-1].dtype}")

@@ -139,7 +139,7 @@ class PPO:
     def update(
         self, rollout: Rollout, progress: float, *, measure_update: bool = False, average: Average | None = None
     ) -> Update:
-        """Make `epochs` passes over the rollout with one gradient step per minibatch, updating `flat.trainable`.
+        """Make `epochs` passes over a recorded rollout with one step per minibatch, updating `flat.trainable`.
 
         The returned losses, KL and gradient norm are means over the minibatches; the update norm is that of the total
         change. Without a target KL or `average`, the host waits for a GPU once, and for statistics of the rollout.
@@ -147,12 +147,7 @@ class PPO:
         Args:
             progress: the fraction of the run's total steps in [0, 1], which drives the schedules.
             average: called before every step, for ranks that train synchronously.
-
-        Raises:
-            ValueError: the rollout was not recorded.
         """
-        if rollout.recording is None:
-            raise ValueError("PPO learns from recorded rollouts: Stepper(record=True)")
         hyper = self.hyperparameters
         momentum = self.momentum if self.momentum is not None and self.momentum.weight else None
         state = self.begin_update(progress, keep_parameters=measure_update or momentum is not None)

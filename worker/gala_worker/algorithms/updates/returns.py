@@ -57,11 +57,7 @@ def n_step_returns(rewards: Tensor, values: Tensor, terminated: Tensor, truncate
     R[t] = r[t]                               if terminated[t]
          = r[t] + discount * V[t + 1]         if truncated[t], or t is the last step
          = r[t] + discount * R[t + 1]         otherwise
-
-    Raises:
-        ValueError: the shapes are inconsistent.
     """
-    _check(rewards, values, terminated, truncated)
     zero, factor = rewards.new_zeros(()), rewards.new_full((), discount)
     returns = torch.empty_like(rewards)
     following = values[-1]
@@ -81,11 +77,7 @@ def gae(
     A[t] = sum over l of (discount * lambda)^l * delta[t + l], where
     delta[t] = r[t] + discount * V[t + 1] * (not terminated[t]) - V[t];
     the sum stops at a termination or truncation. With lambda = 1 it equals `n_step_returns - values`.
-
-    Raises:
-        ValueError: the shapes are inconsistent.
     """
-    _check(rewards, values, terminated, truncated)
     zero, factor = rewards.new_zeros(()), rewards.new_full((), discount * gae_lambda)
     ended = terminated | truncated
     deltas = rewards - values[:-1] + torch.where(terminated, zero, discount * values[1:])
@@ -95,19 +87,3 @@ def gae(
         following = torch.where(ended[t], zero, following)
         following = torch.addcmul(deltas[t], factor, following, out=advantages[t])
     return advantages
-
-
-def _check(rewards: Tensor, values: Tensor, terminated: Tensor, truncated: Tensor) -> None:
-    if rewards.ndim != 2 or len(rewards) < 1:
-        raise ValueError(f"rewards must be [T, B] with T >= 1, got {list(rewards.shape)}")
-    steps, simulators = rewards.shape
-    if values.shape != (steps + 1, simulators):
-        raise ValueError(f"values must be [T + 1, B] = {[steps + 1, simulators]}, got {list(values.shape)}")
-    for name, flags in (("terminated", terminated), ("truncated", truncated)):
-        if flags.shape != rewards.shape:
-            raise ValueError(f"{name} must be [T, B] = {list(rewards.shape)}, got {list(flags.shape)}")
-        if flags.dtype != torch.bool:
-            raise ValueError(f"{name} must be bool, got {flags.dtype}")
-    for name, numbers in (("rewards", rewards), ("values", values)):
-        if numbers.dtype != torch.float32:
-            raise ValueError(f"{name} must be float32, got {numbers.dtype}")
