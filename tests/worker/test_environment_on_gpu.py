@@ -1,4 +1,4 @@
-"""A learner tells the operator that its environment needs a GPU, and the user that a small MLP needs none."""
+"""A learner tells the operator that its environment needs a GPU."""
 
 import pytest
 
@@ -23,20 +23,3 @@ def test_only_an_environment_on_the_gpu_is_reported(name, device, tmp_path):
         harness.run(lambda *_: harness.worker.stop(), hold=1)
     kinds = [event.get(EVENT_KIND) for event in harness.events()]
     assert (Kind.ENVIRONMENT_ON_GPU in kinds) == (device == "cuda")
-    assert has_small_network_notice(harness) == (device == "cpu")
-
-
-@pytest.mark.parametrize("fields", [{"worker": {"gpus": 0}}, {"policy": {"hiddenSizes": [1024, 1024]}}])
-@on_gpu
-def test_a_network_on_the_cpu_or_a_large_one_gets_no_notice(fields, tmp_path):
-    with pytest.MonkeyPatch.context() as monkeypatch:
-        monkeypatch.setattr("gala_worker.learner.worker.check_in_subprocess", lambda spec, rank: None)
-        harness = WorkerHarness(tmp_path, monkeypatch)
-        environment = {"id": "CartPole-v1", "simulators": 2}
-        harness.write_plan(learners=1, environment=environment, **{"worker": {"gpus": 1}} | fields)
-        harness.run(lambda *_: harness.worker.stop(), hold=1)
-    assert not has_small_network_notice(harness)
-
-
-def has_small_network_notice(harness):
-    return any(event.get("text", "").startswith("spec.worker.gpus: is") for event in harness.events())

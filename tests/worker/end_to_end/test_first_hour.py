@@ -47,8 +47,6 @@ def test_mixed_actions_with_masks_are_learned_by_a_ring_of_independent_simulator
     for run in (a2c, ppo):
         assert run.process.wait(500) == 0, run.log.read_text()
         assert run.card()["evaluation"]["greedy"]["meanReturn"] > 0.65, "one part alone earns at most 0.5"
-        assert "the mlp runs in torch" in (run.directory / "learner-0/log.txt").read_text()
-        assert "runs in torch" not in run.log.read_text()
         assert len(run.card()["noticeKinds"]) == len(run.card()["notices"])
     model = gala.load(ppo.directory, env := composite_actions.Gearbox())
     observation = env.reset(seed=1)[0]

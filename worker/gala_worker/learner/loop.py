@@ -341,8 +341,6 @@ class Learner:
         if isinstance(agent, Agent):
             notify(describe_defaults_on_images(spec) if agent.sees_images else "")
             notify(agent.describe_unused_loss())
-            if slow_path := agent.describe_slow_path():
-                log.info("%s", slow_path)
             if self._is_in_cluster and spec.evaluation.gpu is None and agent.simulates_on_gpu:
                 notify(
                     f"{spec.environment.id} computes on the GPU, so the final evaluation gets one too; "

@@ -41,13 +41,11 @@ from gala_worker.evaluation.scheduling.isolation import has_independent_instance
 from gala_worker.model import ActorCritic
 from gala_worker.model.actor import read_tensors
 from gala_worker.model.flat import FlatState
-from gala_worker.model.networks.network import Mlp, SmallCnn
-from gala_worker.model.numpy import numpy_mlp
+from gala_worker.model.networks.network import SmallCnn
 from gala_worker.model.policy import SoftActorCritic
 from gala_worker.model.scaling import has_wide_range
 from gala_worker.rollout import Consumer, Hooks, Stepper
 from gala_worker.system.hardware.device import choose_compute_type, choose_threads
-from gala_worker.system.notices import notify
 from gala_worker.system.user_code import debugging
 from gala_worker.system.user_code.seeding import seed_global_rngs
 from gala_worker.system.user_code.source_hashes import SourceHashes
@@ -65,9 +63,6 @@ RANDOM_STEPS: Final = 256
 """Random steps per simulator from which the image statistics are measured."""
 MAX_PIXELS_FOR_ONE_THREAD: Final = 100
 """Up to this size, a second thread gains `SmallCnn` nothing; see benchmarks/results/speed.md."""
-MAX_SMALL_STEP: Final = 2_000_000
-"""Parameters times simulators, up to which a step of an MLP is taken to be too small for a GPU. It is an estimate: a
-core needs about as long for that many products as a step's kernel launches and copies take."""
 
 
 def _shows_transitions(spec: RunSpec) -> bool:
@@ -169,7 +164,6 @@ class Agent:
             if ALGORITHMS[plan.spec.algorithm].replays:
                 memory.add_buffer(spaces[1], run_dir)
             memory.add_network(policy)
-            self._has_numpy_form = numpy_mlp.is_supported(policy, torch.float32)  # on the CPU, where it still is
             policy.to(device)
             self.flat = FlatState(policy, policy.gossiped_buffers())
         except BaseException:
@@ -290,13 +284,6 @@ class Agent:
         )
         if self._checks_model:
             suggest_hindsight(self._spec, self._simulators)
-        is_small = self._has_numpy_form and len(self.flat.trainable) * self._simulators.num_simulators <= MAX_SMALL_STEP
-        if is_small and self._device.type == "cuda" and not (self.simulates_on_gpu or self._spec.policy.encoders):
-            notify(
-                f"spec.worker.gpus: is {self._spec.worker.gpus}, but a small MLP ({len(self.flat.trainable):,} "
-                "parameters) probably trains faster on the CPU, where it runs in NumPy; set it to 0",
-                source=__name__,
-            )
         return stepper
 
     def make_checks(self, algorithm: Algorithm, consumer: Consumer, counters: Counters) -> Iterator[Check]:
@@ -313,14 +300,6 @@ class Agent:
         if is_used or not auxiliary.has_auxiliary_loss(self._acting.policy):
             return ""
         return f"{auxiliary.FIELD}: is not set, so {auxiliary.METHOD} is not called; set it, with GALA-PPO or PPO"
-
-    def describe_slow_path(self) -> str:
-        """Return a line for the log if the built-in MLP runs in torch on a CPU; else ""."""
-        policy = self._acting.policy
-        if type(policy.trunk) is not Mlp or self._device.type != "cpu" or isinstance(policy, SoftActorCritic):
-            return ""
-        obstacle = numpy_mlp.find_obstacle(policy, self._acting.compute_type)
-        return obstacle and f"the mlp runs in torch, two to three times slower than in NumPy, because of {obstacle}"
 
     def close(self) -> None:
         """Close the simulators, which may hold processes, devices or licences. Idempotent."""

@@ -2,7 +2,7 @@
 
 A small network's time goes into torch's dispatch and autograd's bookkeeping, not into arithmetic, so this module
 replaces all stages of `ActorCritic`, to rounding and on views of the same parameters. `NumpyActor` acts with it, and
-`NumpyGradient` learns with it. A stage or setting that it does not implement must be listed in `find_obstacle`.
+`NumpyGradient` learns with it. A stage or setting that it does not implement must be listed in `is_supported`.
 
 Shapes: samples are columns, as in inputs [D, N] and parameters [A', N], because NumPy reduces a short last axis slowly.
 All numbers are float32. Non-finite values propagate as in torch; callers silence NumPy's warnings about them.
@@ -18,7 +18,7 @@ import numpy.typing as npt
 import torch
 from torch import Tensor, nn
 
-from gala_worker.model.distributions import MASKED_LOGIT, Product, StateDependentGaussian
+from gala_worker.model.distributions import MASKED_LOGIT
 from gala_worker.model.networks.network import Mlp
 from gala_worker.model.normalisation.vectors import CLIP, EPSILON, MAX_PLAIN_VARIANCE, MISSING, compute_growth
 from gala_worker.model.numpy.numpy_distributions import NUMPY_FORMS, Array
@@ -35,27 +35,19 @@ with torch's fused operations and with samples as rows, in which its matrix prod
 
 def is_supported(policy: ActorCritic, compute_type: torch.dtype) -> bool:
     """Return whether `NumpyMlp` can stand in for `policy`: the feed-forward built-in MLP, in float32 on a CPU."""
-    is_mlp = type(policy) is ActorCritic and type(policy.trunk) is Mlp
-    return is_mlp and policy.device.type == "cpu" and not find_obstacle(policy, compute_type)
-
-
-def find_obstacle(policy: ActorCritic, compute_type: torch.dtype) -> str:
-    """Return the setting that keeps a policy whose actor is the built-in MLP in torch, or ""."""
-    obstacles = {
-        "its memory": policy.memory is not None,
-        "policy.critic": type(policy.critic_trunk) is not Mlp or len(policy.feeds) > 1,  # other inputs
-        "policy.headSizes": policy.policy_layers is not None,
-        "policy.valueHeadSizes": policy.value_layers is not None,
-        "policy.activation": policy.trunk.activation not in (torch.tanh, torch.relu),
-        "policy.stateDependentExploration": isinstance(policy.actions, StateDependentGaussian),
-        "actions of several kinds": isinstance(policy.actions, Product),
-        "its action distribution": type(policy.actions) not in NUMPY_FORMS,
-        "its precision": not compute_type == policy.value_head.weight.dtype == torch.float32,
-        "frozen parameters": not all(
-            each.requires_grad or name in policy.frozen_tensors for name, each in policy.named_parameters()
-        ),
-    }
-    return next((name for name, applies in obstacles.items() if applies), "")
+    return (
+        type(policy) is ActorCritic
+        and type(policy.trunk) is type(policy.critic_trunk) is Mlp
+        and len(policy.feeds) == 1  # the critic has the actor's inputs
+        and policy.device.type == "cpu"
+        and policy.memory is None
+        and policy.policy_layers is None
+        and policy.value_layers is None
+        and policy.trunk.activation in (torch.tanh, torch.relu)
+        and type(policy.actions) in NUMPY_FORMS
+        and compute_type == policy.value_head.weight.dtype == torch.float32
+        and all(each.requires_grad or name in policy.frozen_tensors for name, each in policy.named_parameters())
+    )
 
 
 def multiply(left: Array, right: Array, out: Array | None = None) -> Array:
