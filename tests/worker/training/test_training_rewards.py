@@ -66,5 +66,7 @@ def test_a_method_with_other_parameters_is_refused(monkeypatch):
     monkeypatch.setitem(sys.modules, "mine", module := types.ModuleType("mine"))
     module.__file__, module.Mine = "mine.py", type("Mine", (), {"training_rewards": lambda self, rewards: rewards})
     spec = {"algorithm": "GALA-PPO", "environment": {"id": "CartPole-v1"}, "callbacks": [{"id": "mine:Mine"}]}
-    with pytest.raises(SimulatorError, match="cannot take the arguments learner, transitions and rewards"):
-        Callbacks(RunSpec.model_validate(spec))
+    callbacks = Callbacks(RunSpec.model_validate(spec))
+    callbacks.start(types.SimpleNamespace(algorithm=types.SimpleNamespace(note_callback=lambda *_: None)))
+    with pytest.raises(SimulatorError, match=r"mine:Mine.*training_rewards has failed: TypeError.*2 positional arg"):
+        callbacks.compute_rewards(make_transitions(), torch.zeros(2))

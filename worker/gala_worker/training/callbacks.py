@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import copy
-import inspect
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -198,11 +197,6 @@ class _Callback:
     def _check_methods(self, spec: RunSpec) -> None:
         hooks = [hook for hook in HOOKS if hook != "on_rollout" or spec.trainer is None]
         known = f"this run calls {', '.join(hooks)}, each with the argument `learner`"
-        if self.has(REWARDS_METHOD) and not _takes_arguments(getattr(self._instance, REWARDS_METHOD), 3):
-            raise SimulatorError(
-                f"{self.label}: {REWARDS_METHOD} cannot take the arguments learner, transitions and rewards; add them, "
-                "or rename the method"
-            )
         if self.has(REWARDS_METHOD) and not ALGORITHMS[spec.algorithm].revisits_steps:
             raise SimulatorError(
                 f"{self.label}: {spec.algorithm} does not call {REWARDS_METHOD}; use GALA-PPO, PPO or GALA-SAC, or "
@@ -220,13 +214,3 @@ class _Callback:
                 f"{self.label}: with {spec.algorithm}, a callback's state is kept only in checkpoints; a rank that "
                 "starts without one starts the callback anew"
             )
-
-
-def _takes_arguments(method: Callable[..., Any], count: int) -> bool:
-    try:
-        inspect.signature(method).bind(*[None] * count)
-    except TypeError:
-        return False
-    except ValueError:  # native code without a signature
-        pass
-    return True
