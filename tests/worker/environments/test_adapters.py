@@ -20,7 +20,7 @@ RNG = np.random.default_rng(0)
 
 
 def network_for(adapter: SpaceAdapter) -> str:
-    return make_policy(adapter.observation_space, TWO, Policy(), seed=0).describe().name
+    return make_policy(adapter.observation_space, TWO, Policy(), seed=0).summary.name
 
 
 @pytest.mark.parametrize("dtype", [np.uint8, np.float32, np.float64, np.int64])

@@ -117,7 +117,7 @@ def test_a_separate_custom_critic_has_its_own_parameters_and_the_same_statistics
     assert actor.shape == critic.shape == (4, 3)
     assert not torch.equal(actor, critic)
     assert policy.normalisation.mean.shape == (3,)
-    assert "the critic is mynets:Everything on a vector of 3; the actor receives" in policy.describe().text
+    assert "the critic is mynets:Everything on a vector of 3; the actor receives" in policy.summary.text
 
 
 @pytest.mark.parametrize(

@@ -67,7 +67,7 @@ def test_a_frozen_backbone_is_outside_the_vector_and_independent_of_the_batch():
     assert flat.tensors().keys() == policy.state_dict().keys()
     batch = torch.tensor([[0.0], [1.0], [5.0]])
     torch.testing.assert_close(policy(batch).value[:1], policy(batch[:1]).value)
-    assert "128 are frozen and not sent" in policy.describe().text
+    assert "128 are frozen and not sent" in policy.summary.text
 
 
 def test_constants_of_any_type_are_stored_if_float32_holds_them():

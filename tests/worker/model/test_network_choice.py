@@ -43,7 +43,7 @@ def policy_for(space, conventions=2, **options):
 )
 def test_the_chosen_network_is_described(space, name, words):
     policy = policy_for(space)
-    summary = policy.describe()
+    summary = policy.summary
     assert summary.name == name
     assert words in summary.text
     assert summary.parameters == sum(parameter.numel() for parameter in policy.parameters())

@@ -96,7 +96,7 @@ def test_atari_frames_are_raw_already():
     ],
 )
 def test_the_description_says_what_a_custom_network_receives(space, options, words):
-    text = build(space, **options)[1].describe().text
+    text = build(space, **options)[1].summary.text
     assert [word for word in ["the network receives", *words] if word not in text] == []
 
 

@@ -24,7 +24,7 @@ from gala.algorithms import ALGORITHMS, GALA_A2C, UNKNOWN
 from gala.errors import Problem, SimulatorError, SpecError
 from gala.formats.conventions import CURRENT, unwraps
 from gala.spec import RunSpec
-from gala.spec.policy import GRU, MIN_CRITIC_WIDTH, Critic
+from gala.spec.policy import MIN_CRITIC_WIDTH, Critic
 from gala.spec.policy import Memory as MemorySettings
 from gala_worker.environments.spaces.actions import count_mask_flags
 from gala_worker.environments.spaces.layout import describe_action_layout, describe_layout
@@ -46,8 +46,8 @@ from gala_worker.model.networks.custom import CustomTrunk, convert_inputs
 from gala_worker.model.networks.encoders import Encoders
 from gala_worker.model.networks.inputs import Feed, hide_entries
 from gala_worker.model.networks.memory import CustomMemory, Gru, Lstm, MemoryModule, make_memory
-from gala_worker.model.networks.multi_input import MultiInputTrunk, PackedReader
-from gala_worker.model.networks.network import Mlp, Nature32, SmallCnn, init_orthogonal
+from gala_worker.model.networks.multi_input import MultiInputTrunk
+from gala_worker.model.networks.network import Mlp, Nature32, init_orthogonal
 from gala_worker.model.networks.trunks import PRIVILEGED, describe_trunks, plan_trunks
 from gala_worker.model.networks.trunks import Trunk as Trunk
 from gala_worker.model.networks.world import World
@@ -114,10 +114,9 @@ class ActorCritic(nn.Module):
         trunk: Trunk,
         actions: ActionDistribution,
         *,
-        reader: PackedReader | None = None,
         critic_trunk: Trunk | None = None,
-        feeds: Sequence[Feed] = (),
-        recurrent: bool | MemorySettings | None = False,
+        feeds: Sequence[Feed],
+        memory: MemorySettings | None = None,
         head_sizes: Sequence[int] = (),
         value_head_sizes: Sequence[int] = (),
         activation: str = "tanh",
@@ -131,9 +130,7 @@ class ActorCritic(nn.Module):
         """Assemble the policy.
 
         Args:
-            reader: required for `PackedSpace` observations, unless there are `feeds`.
             feeds: the actor's and, if its inputs differ, the critic's.
-            recurrent: the memory; True for a GRU.
             noise_steps: the steps between samples of the weights of state-dependent exploration; None without it.
             masked_space: required for observations that end with an action mask.
             conventions: the version of the treatment of spaces that the policy was built with.
@@ -143,12 +140,12 @@ class ActorCritic(nn.Module):
         self.conventions = conventions
         self._masked = masked_space
         self.actions = actions
-        self.feeds = tuple(feeds) or (Feed(reader, isinstance(trunk, Mlp | SmallCnn) or None),)
+        self.feeds = tuple(feeds)
         self.reader = self.feeds[0].reader
         self.normalisation = normalisation
         self.trunk = trunk
         self.critic_trunk = critic_trunk
-        self.memory = make_memory(GRU if recurrent is True else recurrent, size) if recurrent else None
+        self.memory = None if memory is None else make_memory(memory, size)
         size = size if self.memory is None else self.memory.num_outputs
         critic_size = size if critic_trunk is None else critic_trunk.num_features
         self.policy_layers = Mlp(size, head_sizes, activation) if head_sizes else None
@@ -436,10 +433,6 @@ class ActorCritic(nn.Module):
         """Return the names of the float buffers that neighbours average along with the parameters."""
         return [name for name, _ in self.named_buffers() if name not in self.frozen_tensors]
 
-    def describe(self) -> NetworkSummary:
-        """Return the description of the network of a policy from `make_policy`."""
-        return self.summary
-
 
 class SoftActorCritic(ActorCritic):
     """GALA-SAC's policy: an actor whose standard deviations depend on the state, and two critics of its actions.
@@ -584,7 +577,7 @@ def make_policy(
             actions,
             critic_trunk=trunks[1] if len(trunks) > 1 else None,
             feeds=[plan.feed for plan in distinct],
-            recurrent=policy.chosen_memory,
+            memory=policy.chosen_memory,
             head_sizes=policy.head_sizes or (),
             value_head_sizes=value_head_sizes,
             activation=policy.activation,

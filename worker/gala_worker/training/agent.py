@@ -171,7 +171,7 @@ class Agent:
             raise
         if policy.normalisation is not None:
             policy.normalisation.survey.is_sole_input = policy.reader is None and len(policy.feeds) == 1
-        self.network = policy.describe()
+        self.network = policy.summary
         self.needs_float32 = policy.needs_float32
         """Whether messages must be float32. bfloat16 has 8 significant bits, so the mean of observations near 5,000
         with a standard deviation of 1 would be noise."""

@@ -84,14 +84,10 @@ class MinariSteps:
             return {}
         registered = gymnasium.registry.get(recorded.id)
         defaults = registered.kwargs if registered else {}
-        kwargs = (
-            {key: value for key, value in each.items() if key not in ("render_mode", "max_episode_steps")}
-            for each in (recorded.kwargs, defaults | environment.kwargs)
-        )
         wrappers = [each.id.replace(":", ".").rpartition(".")[2] for each in environment.wrappers or ()]
         return {
             "id": (recorded.id, environment.id.rpartition(":")[2]),
-            "kwargs": (next(kwargs), next(kwargs)),
+            "kwargs": (recorded.kwargs, defaults | environment.kwargs),
             "wrappers": (self._list_wrappers(), wrappers),
         }
 
