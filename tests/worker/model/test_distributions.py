@@ -10,7 +10,6 @@ import torch
 from gymnasium import spaces
 from torch import Tensor, distributions
 
-from gala.errors import SimulatorError
 from gala_worker.model.distributions import (
     ActionDistribution,
     Bernoulli,
@@ -206,9 +205,3 @@ def test_extreme_logits_stay_finite(logit: float) -> None:
         assert total.isfinite().all()
         assert parameters.grad is not None
         assert parameters.grad.isfinite().all()
-
-
-@pytest.mark.parametrize("space", [spaces.Dict(), spaces.Text(3)], ids=str)
-def test_unsupported_action_spaces_are_named(space: spaces.Space) -> None:
-    with pytest.raises(SimulatorError, match="supported are Discrete, MultiDiscrete, MultiBinary and Box"):
-        make_distribution(space)

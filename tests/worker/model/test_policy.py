@@ -279,12 +279,6 @@ def test_a_network_for_images_says_which_images_it_takes() -> None:
         build(spaces.Box(0.0, 1.0, (84, 84, 3), np.float32), network="nature-32")
 
 
-@pytest.mark.parametrize("space", [spaces.Discrete(16), spaces.Dict({"a": VECTOR})], ids=["discrete", "dict"])
-def test_observations_other_than_box_are_refused_with_a_remedy(space: spaces.Space) -> None:
-    with pytest.raises(SimulatorError, match="FlattenObservation"):
-        build(space)
-
-
 def test_a_changed_default_dtype_is_refused_with_a_remedy() -> None:
     torch.set_default_dtype(torch.float64)
     try:

@@ -460,12 +460,9 @@ def require_bounded_box(space: gymnasium.Space[Any], algorithm: str) -> None:
 def make_distribution(
     space: gymnasium.Space[Any], conventions: int = CURRENT, *, squashed: bool = False
 ) -> ActionDistribution:
-    """Return the distribution for an action space. `conventions` selects the scaling of Box actions.
+    """Return the distribution for a space that `adapt_actions` accepts. `conventions` selects the scaling of a Box.
 
     GALA-SAC's is `squashed`; see `require_bounded_box`.
-
-    Raises:
-        SimulatorError: the space is not supported.
     """
     if squashed:
         assert isinstance(space, gymnasium.spaces.Box)
@@ -478,9 +475,5 @@ def make_distribution(
         return DiagonalGaussian(space, conventions)
     if isinstance(space, gymnasium.spaces.MultiBinary):
         return Bernoulli(space)
-    if isinstance(space, gymnasium.spaces.MultiDiscrete):
-        return MultiCategorical(space)
-    raise SimulatorError(
-        f"the environment's actions are {space}: supported are Discrete, MultiDiscrete, MultiBinary and Box; "
-        "wrap the environment so that it takes one of these"
-    )
+    assert isinstance(space, gymnasium.spaces.MultiDiscrete)
+    return MultiCategorical(space)

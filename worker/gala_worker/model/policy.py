@@ -528,11 +528,7 @@ def make_policy(
     if is_soft := traits.soft_policy:
         require_bounded_box(action_space, algorithm)
     actions = make_distribution(action_space, conventions, squashed=is_soft)
-    if not isinstance(observation_space, gymnasium.spaces.Box):
-        raise SimulatorError(
-            f"the environment's observations are {observation_space}: supported are images and vectors (Box); "
-            "wrap the environment in gymnasium.wrappers.FlattenObservation"
-        )
+    assert isinstance(observation_space, gymnasium.spaces.Box)  # a `SpaceAdapter` has converted it
     encoders = None
     if policy.encoders:
         encoders = _build_seeded(partial(Encoders, observation_space, policy, conventions), seed)

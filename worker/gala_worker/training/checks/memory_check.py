@@ -43,8 +43,7 @@ class MemoryCheck:
     def add_rollout(self, space: gymnasium.Space[Any], rows: int) -> None:
         """Check the rollout, and the network if it is an MLP. Raises: also as `plan_trunks`."""
         spec = self._plan.spec
-        if not isinstance(space, gymnasium.spaces.Box):  # building the policy says what is wrong
-            return
+        assert isinstance(space, gymnasium.spaces.Box)
         inner = space.inner if isinstance(space, MaskedSpace) else space
         actor = plan_trunks(inner, spec.policy, spec.environment.conventions)[0]
         self._sizes = memory.Sizes(
