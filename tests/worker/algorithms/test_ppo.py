@@ -15,7 +15,13 @@ from collectors import build_collector
 from dummy_transitions import assert_dummies_do_not_matter
 from gala.spec import GalaRun, Hyperparameters, Policy, parse
 from gala_worker.algorithms.optimizers.outer_momentum import OuterMomentum
-from gala_worker.algorithms.updates.losses import A2CLoss, measure_divergence, normalise_advantages, ppo_loss
+from gala_worker.algorithms.updates.losses import (
+    A2CLoss,
+    a2c_loss,
+    make_clipped_objective,
+    measure_divergence,
+    normalise_advantages,
+)
 from gala_worker.algorithms.updates.ppo import (
     ADAPTIVE_RATES,
     MAX_UPDATE_KL,
@@ -52,7 +58,9 @@ def arguments(seed: int, *shape: int) -> dict[str, Tensor]:
 
 
 def loss_of(given: dict[str, Tensor]) -> A2CLoss:
-    return ppo_loss(**given, clip_range=CLIP, value_coefficient=VALUE, entropy_coefficient=ENTROPY)
+    rest = dict(given)
+    objective = make_clipped_objective(rest.pop("behaviour_log_prob"), given["valid"], CLIP)
+    return a2c_loss(**rest, objective=objective, value_coefficient=VALUE, entropy_coefficient=ENTROPY)
 
 
 @pytest.mark.parametrize("shape", [(1, 1), (1, 64), (5, 16)])
@@ -170,13 +178,12 @@ def test_each_epoch_sees_every_transition_once(recurrent: bool, monkeypatch: pyt
     with plain_path():
         learner = Learner(recurrent=recurrent, epochs=3, minibatches=2)
     seen: list[Tensor] = []
-    original = ppo_loss
 
-    def watched(log_prob: Tensor, behaviour: Tensor, *rest: Tensor, **options: Any) -> A2CLoss:
-        seen.append(rest[2])  # the returns, which differ for every transition
-        return original(log_prob, behaviour, *rest, **options)
+    def watched(*given: Tensor, **options: Any) -> A2CLoss:
+        seen.append(given[3])  # the returns, which differ for every transition
+        return a2c_loss(*given, **options)
 
-    monkeypatch.setattr("gala_worker.algorithms.updates.torch_gradient.ppo_loss", watched)
+    monkeypatch.setattr("gala_worker.algorithms.updates.torch_gradient.a2c_loss", watched)
     learner.ppo.update(learner.rollout, 0.0)
     assert len(seen) == 6
     epochs = [torch.cat([part.flatten() for part in seen[k : k + 2]]).sort().values for k in (0, 2, 4)]
@@ -228,13 +235,12 @@ def gradient_of_the_first_step(learner: Learner, rollout: Rollout) -> Tensor:
 
 def test_the_linear_clip_range_schedule_decays_to_zero(monkeypatch: pytest.MonkeyPatch) -> None:
     seen: list[float] = []
-    original = ppo_loss
 
-    def watched(*given: Tensor, clip_range: Tensor, **options: Any) -> A2CLoss:
+    def watched(behaviour: Tensor, valid: Tensor, clip_range: Tensor) -> Any:
         seen.append(float(clip_range.min()))
-        return original(*given, clip_range=clip_range, **options)
+        return make_clipped_objective(behaviour, valid, clip_range)
 
-    monkeypatch.setattr("gala_worker.algorithms.updates.torch_gradient.ppo_loss", watched)
+    monkeypatch.setattr("gala_worker.algorithms.updates.torch_gradient.make_clipped_objective", watched)
     for schedule in ("constant", "linear"):
         with plain_path():
             learner = Learner(epochs=1, minibatches=1, clipRange=0.2, clipRangeSchedule=schedule)

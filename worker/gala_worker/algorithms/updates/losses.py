@@ -61,21 +61,10 @@ def a2c_loss(
     return A2CLoss(total, policy.detach(), value.detach(), mean_entropy.detach())
 
 
-def ppo_loss(
-    log_prob: Tensor,
-    behaviour_log_prob: Tensor,
-    entropy: Tensor,
-    values: Tensor,
-    returns: Tensor,
-    advantages: Tensor,
-    valid: Tensor,
-    *,
-    clip_range: float | Tensor,
-    value_coefficient: float,
-    entropy_coefficient: float,
-    reduction: Literal["mean", "sum"] = "mean",
-) -> A2CLoss:
-    """Compute `a2c_loss` with PPO's clipped objective (equation 7). Values and advantages are used as given.
+def make_clipped_objective(
+    behaviour_log_prob: Tensor, valid: Tensor, clip_range: float | Tensor
+) -> Callable[[Tensor, Tensor], Tensor]:
+    """Return the `objective` with which `a2c_loss` is PPO's loss (equation 7). Advantages are used as given.
 
     policy = -mean(min(ratio * A, clip(ratio, 1 - clip_range, 1 + clip_range) * A)),
     where ratio = exp(log_prob - behaviour_log_prob). Each transition may have its own `clip_range`.
@@ -86,18 +75,7 @@ def ppo_loss(
         low, high = torch.as_tensor(1.0 - clip_range), torch.as_tensor(1.0 + clip_range)
         return torch.minimum(ratio * advantages, ratio.clamp(low, high) * advantages)
 
-    return a2c_loss(
-        log_prob,
-        entropy,
-        values,
-        returns,
-        advantages,
-        valid,
-        value_coefficient=value_coefficient,
-        entropy_coefficient=entropy_coefficient,
-        reduction=reduction,
-        objective=clipped,
-    )
+    return clipped
 
 
 def normalise_advantages(

@@ -13,9 +13,9 @@ from gala_worker.algorithms.updates.losses import (
     A2CLoss,
     a2c_loss,
     compute_explained_variance,
+    make_clipped_objective,
     measure_divergence,
     normalise_advantages,
-    ppo_loss,
 )
 from gala_worker.algorithms.updates.returns import Targets, compute_targets
 from gala_worker.algorithms.updates.scales import RunningScales
@@ -96,9 +96,8 @@ class TorchGradient:
             acted = select(rollout.values[:-1])
             values = values.clamp(acted - bound, acted + bound)
         ranges = objective.clip_range * (torch.where(valid, advantages, 0.0).abs() / objective.outlier).clamp(min=1.0)
-        loss = ppo_loss(
+        loss = a2c_loss(
             log_prob,
-            behaviour_log_prob,
             distribution.entropy(parameters),
             values,
             select(self._targets.returns),
@@ -106,7 +105,7 @@ class TorchGradient:
             if hyper.normalize_advantages
             else advantages,
             valid,
-            clip_range=ranges,
+            objective=make_clipped_objective(behaviour_log_prob, valid, ranges),
             value_coefficient=hyper.value_coefficient,
             entropy_coefficient=objective.entropy_coefficient,
             reduction=hyper.loss_reduction,
