@@ -328,6 +328,7 @@ CASES = {
     "patience without a periodic evaluation": {"evaluation": {"patience": 2, "everySteps": 0}},
     "a gate without a controller": {"evaluation": {"failIfWorse": True}},
     "a gate without limits": {"evaluation": {"failIfLimitBroken": True, "limits": []}},
+    "limits with a trainer": {"trainer": {"id": "a:B"}, "evaluation": {"limits": [{"key": "peak", "atMost": 1}]}},
     "a limit without a bound": {"evaluation": {"limits": [{"key": "peak"}]}},
     "a limit that nothing keeps": {"evaluation": {"limits": [{"key": "peak", "atLeast": 2, "atMost": 1.5}]}},
     "hindsight with a correction": {
