@@ -130,7 +130,7 @@ class OperatorSettings:
 
 def _describe(error: ValidationError) -> str:
     first = error.errors()[0]
-    words = re.sub(r"^\w+ should", "must", first["msg"]).removeprefix("Value error, ")
+    words = re.sub(r"^\w+ should", "must", first["msg"].partition(", unable to")[0]).removeprefix("Value error, ")
     return PATTERN_MESSAGES.get(first.get("ctx", {}).get("pattern", ""), words)
 
 

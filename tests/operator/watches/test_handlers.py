@@ -154,5 +154,5 @@ def test_invalid_settings_exit_with_code_2_and_a_message() -> None:
     done = subprocess.run(command, env={"GALA_OPERATOR_WORKERS": "none"}, capture_output=True, text=True, check=False)
     assert done.returncode == 2
     assert done.stderr.splitlines() == [
-        "GALA_OPERATOR_WORKERS: must be an integer from 1 to 256, got 'none'",
+        "GALA_OPERATOR_WORKERS: must be a valid integer, got 'none'",
     ]
