@@ -80,7 +80,7 @@ def measure_gala(
             debug=True,
             progress=False,
         )
-        returns = play(env, gala.load(run.path, env).predict, TASKS[task].episodes)
+        returns = play(env, gala.load(run.path, env, trained=True).predict, TASKS[task].episodes)
     return {"returns": returns, **Checks.result}
 
 
