@@ -75,7 +75,7 @@ def operator_exposition() -> str:
             "status": {"state": "Running", "learnerStatuses": [{"rank": 0, "state": "training"}], **status},
         }
         cache.put("GalaRun", raw)
-    return metrics.latest.exposition().decode()
+    return metrics.exposition().decode()
 
 
 def worker_exposition() -> str:

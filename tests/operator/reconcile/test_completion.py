@@ -178,7 +178,8 @@ def test_the_status_has_the_comparison_on_which_a_run_can_fail(scene: Any, gate,
     for shown in (format_details(view, now), summary.to_markdown()):
         assert [part in shown for part in (words, "wear 3", "mean return 8.50, wear 1 (zero)")] == [True] * 3
     document = json.loads(summary.to_json())
-    assert (document["info"], document["controller"]) == ({"wear": 3.0}, run.status["finalModel"]["controller"])
+    stored = {"verdict": "incomplete", **run.status["finalModel"]["controller"]}  # 0.8.0's cards may have only an error
+    assert (document["info"], document["controller"]) == ({"wear": 3.0}, stored)
     assert document["controller"].get("differenceLow") == compared.get("differenceLow")
 
 
