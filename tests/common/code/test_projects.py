@@ -317,9 +317,9 @@ def test_a_module_that_a_requirement_or_the_image_may_provide_passes(project, mo
 
 @pytest.mark.slow
 def test_an_import_that_no_pod_could_make_is_warned_of(project):
-    source = "import os, numpy, humanize, PIL.Image, rules\ntry:\n    import optional\nexcept ImportError: ..."
+    source = "import os, numpy, inflection, PIL.Image, rules\ntry:\n    import optional\nexcept ImportError: ..."
     notes = pack(write_files(project, {"maze.py": source, "rules.py": ""}), "maze").notes
-    assert re.findall(r"warning: spec.code: module (\S+) is not", " ".join(notes)) == ["humanize"]
+    assert re.findall(r"warning: spec.code: module (\S+) is not", " ".join(notes)) == ["inflection"]
 
 
 def test_the_checks_know_the_dockerfiles_image():
