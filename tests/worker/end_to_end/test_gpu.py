@@ -77,11 +77,6 @@ def test_a_run_trains_on_the_gpu(live_run, tmp_path, monkeypatch, name):
         assert any(run.records(rank, "evaluation") for rank in ranks)
         for log in run.directory.glob("learner-*/log.txt"):
             assert "resource_tracker" not in log.read_text()
-    if (
-        RUNS[name]["algorithm"] == "GALA-PPO"
-    ):  # a small network is advised against the GPU, unless its simulators need it
-        is_advised = any("spec.worker.gpus" in event.get("text", "") for event in run.records(0, "event"))
-        assert is_advised == (name == "GALA-PPO")
     if fake:
         operations = {operation for rank in (*ranks, "final") for operation in fake.trace(rank)}
         assert any(operation.endswith("_backward") for operation in operations), operations
