@@ -1,4 +1,4 @@
-"""How the players have kept `spec.evaluation.limits`, as a card, a status and `gala evaluate --json` hold it.
+"""The players' results for `spec.evaluation.limits`, in a card, a status and `gala evaluate --json`.
 
 Each limit has a row: its `key`, `atMost` and `atLeast`, and for the `model` and the `controller`, if there is one:
 

@@ -127,7 +127,7 @@ class Algorithm(ABC):
         self.setup = setup
         self.plan = setup.plan
         self.consumer: Consumer | None = None
-        """What takes the simulators' transitions. None before `begin`, and on ranks that do not act."""
+        """The collector or step reader of the transitions. None before `begin`, and on ranks that do not act."""
         self.batch_watch: BatchWatch | None = None
         self.decide_mode(None)
 

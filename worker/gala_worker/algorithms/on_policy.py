@@ -1,4 +1,4 @@
-"""What GALA-A2C and GALA-PPO share: they learn from rollouts, and store their mode, their scales and a momentum."""
+"""The base of GALA-A2C and GALA-PPO, which learn from rollouts and store their mode, scales and momentum."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What an evaluation gives: its episodes' outcomes, their summary, and its progress."""
+"""The results of an evaluation: its episodes' outcomes, their summary, and its progress."""
