@@ -292,47 +292,63 @@ spec:
               message: 'must not be true with environment.controller.correction; remove one of the two: a stored step has
                 the controller''s action only for its own goal'
               fieldPath: .hyperparameters.hindsight
-            - rule: '!has(self.experience) || size(self.experience) == 0 || (has(self.algorithm) ? self.algorithm in [''GALA-SAC'']
-                : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
+            - rule: '!has(self.experience) || size(self.experience) == 0 || (has(self.algorithm) ? self.algorithm in [''GALA-SAC'',
+                ''GALA-MB''] : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
                 && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
                 ? true : false)'
-              message: 'must be unset except for algorithm GALA-SAC; remove it: the other algorithms learn only from the steps
-                of their present policy'
+              message: 'must be unset except for algorithm GALA-SAC and GALA-MB; remove it: the other algorithms learn only
+                from the steps of their present policy'
               fieldPath: .experience
-            - rule: '!(self.policy.recurrent) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC''] : has(self.trainer)
+            - rule: '!(self.policy.recurrent) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC'', ''GALA-MB''] : has(self.trainer)
                 ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
                 || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? true : false)'
-              message: must be false for algorithm GALA-SAC; use GALA-PPO, or stack the last observations with the wrapper
-                gymnasium.wrappers:FrameStackObservation
+              message: must be false for algorithm GALA-SAC and GALA-MB; use GALA-PPO, or stack the last observations with
+                the wrapper gymnasium.wrappers:FrameStackObservation
               fieldPath: .policy.recurrent
-            - rule: '!(has(self.policy.memory)) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC''] : has(self.trainer)
-                ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
-                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? true : false)'
-              message: must be unset for algorithm GALA-SAC; use GALA-PPO, or stack the last observations with the wrapper
-                gymnasium.wrappers:FrameStackObservation
+            - rule: '!(has(self.policy.memory)) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC'', ''GALA-MB''] :
+                has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
+                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
+                ? true : false)'
+              message: must be unset for algorithm GALA-SAC and GALA-MB; use GALA-PPO, or stack the last observations with
+                the wrapper gymnasium.wrappers:FrameStackObservation
               fieldPath: .policy.memory
-            - rule: '!(has(self.policy.stateDependentExploration)) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC'']
+            - rule: '!(has(self.policy.stateDependentExploration)) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC'',
+                ''GALA-MB''] : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
+                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
+                ? true : false)'
+              message: 'must be unset for algorithm GALA-SAC and GALA-MB; remove it: the policy has its own kind of noise'
+              fieldPath: .policy.stateDependentExploration
+            - rule: '!(has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight) || !(has(self.algorithm) ? self.algorithm
+                in [''GALA-MB''] : false)'
+              message: must not be true for algorithm GALA-MB; use GALA-SAC
+              fieldPath: .hyperparameters.hindsight
+            - rule: '!(has(self.policy.critic)) || !(has(self.algorithm) ? self.algorithm in [''GALA-MB''] : false)'
+              message: 'must be unset for algorithm GALA-MB; remove it, or use GALA-SAC: the model sees what the policy sees'
+              fieldPath: .policy.critic
+            - rule: '!(has(self.policy.normalizeObservations) && !self.policy.normalizeObservations) || !(has(self.algorithm)
+                ? self.algorithm in [''GALA-MB''] : false)'
+              message: 'must not be false for algorithm GALA-MB; remove it, or use GALA-SAC: the model works on normalised
+                observations'
+              fieldPath: .policy.normalizeObservations
+            - rule: '!(has(self.gossip.maxStaleness)) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC'', ''GALA-MB'']
                 : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
                 && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
                 ? true : false)'
-              message: 'must be unset for algorithm GALA-SAC; remove it: the policy learns a standard deviation for each state'
-              fieldPath: .policy.stateDependentExploration
-            - rule: '!(has(self.gossip.maxStaleness)) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC''] : has(self.trainer)
-                ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
-                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? true : false)'
-              message: 'must be unset for algorithm GALA-SAC; remove it, or use GALA-PPO: these learners exchange parameters
-                within their updates'
+              message: 'must be unset for algorithm GALA-SAC and GALA-MB; remove it, or use GALA-PPO: these learners exchange
+                parameters within their updates'
               fieldPath: .gossip.maxStaleness
-            - rule: '!(self.gossip.everyUpdates > 1) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC''] : has(self.trainer)
-                ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
-                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? true : false)'
-              message: must be 1 for algorithm GALA-SAC; remove it, and limit the traffic with gossip.maxBytesPerSecond
+            - rule: '!(self.gossip.everyUpdates > 1) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC'', ''GALA-MB'']
+                : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
+                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
+                ? true : false)'
+              message: must be 1 for algorithm GALA-SAC and GALA-MB; remove it, and limit the traffic with gossip.maxBytesPerSecond
               fieldPath: .gossip.everyUpdates
-            - rule: '!(has(self.diagnostics.everyUpdates)) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC''] : has(self.trainer)
-                ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
-                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? true : false)'
-              message: 'must be unset for algorithm GALA-SAC; remove it, or use GALA-PPO: these learners exchange parameters
-                within their updates'
+            - rule: '!(has(self.diagnostics.everyUpdates)) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC'', ''GALA-MB'']
+                : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
+                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
+                ? true : false)'
+              message: 'must be unset for algorithm GALA-SAC and GALA-MB; remove it, or use GALA-PPO: these learners exchange
+                parameters within their updates'
               fieldPath: .diagnostics.everyUpdates
             - rule: '!has(self.evaluation.stopAtReturn) || (has(self.evaluation.everySteps) && self.evaluation.everySteps
                 > 0 && self.evaluation.everySteps < self.totalSteps)'
@@ -370,8 +386,9 @@ spec:
                 (has(oldSelf.algorithm) ? oldSelf.algorithm in [''GALA-SAC''] : has(oldSelf.trainer) ? false : (has(oldSelf.experience)
                 && size(oldSelf.experience) > 0) || (has(oldSelf.hyperparameters.hindsight) && oldSelf.hyperparameters.hindsight)
                 || has(oldSelf.hyperparameters.bufferSteps) || has(oldSelf.hyperparameters.gradientStepsPerStep) ? true :
-                false) && (has(self.algorithm) ? self.algorithm in [''GALA''] : has(self.trainer) ? true : false) == (has(oldSelf.algorithm)
-                ? oldSelf.algorithm in [''GALA''] : has(oldSelf.trainer) ? true : false)'
+                false) && (has(self.algorithm) ? self.algorithm in [''GALA-MB''] : false) == (has(oldSelf.algorithm) ? oldSelf.algorithm
+                in [''GALA-MB''] : false) && (has(self.algorithm) ? self.algorithm in [''GALA''] : has(self.trainer) ? true
+                : false) == (has(oldSelf.algorithm) ? oldSelf.algorithm in [''GALA''] : has(oldSelf.trainer) ? true : false)'
               message: 'is immutable, also where other fields choose it: make a new run with another name to change it'
               fieldPath: .algorithm
             - rule: has(self.environment) == has(oldSelf.environment)
@@ -387,15 +404,17 @@ spec:
             properties:
               algorithm:
                 description: 'GALA-A2C, GALA-PPO: learners gossip their parameters. GALA-SAC: the same with a replay buffer,
-                  for bounded continuous actions. GALA: the same with a custom trainer. A2C, PPO: learners average their gradients
-                  at every step. A3C: rank 0 is a parameter server that the others push gradients to. IMPALA: rank 0 learns
-                  from the rollouts of the others, its actors. Unset = GALA with a trainer; GALA-SAC with experience, hindsight,
-                  bufferSteps or gradientStepsPerStep; GALA-A2C for Atari; otherwise GALA-PPO.'
+                  for bounded continuous actions. GALA-MB: like GALA-SAC, through a learned model of the simulator, for observations
+                  without images. GALA: the same with a custom trainer. A2C, PPO: learners average their gradients at every
+                  step. A3C: rank 0 is a parameter server that the others push gradients to. IMPALA: rank 0 learns from the
+                  rollouts of the others, its actors. Unset = GALA with a trainer; GALA-SAC with experience, hindsight, bufferSteps
+                  or gradientStepsPerStep; GALA-A2C for Atari; otherwise GALA-PPO.'
                 type: string
                 enum:
                 - GALA-A2C
                 - GALA-PPO
                 - GALA-SAC
+                - GALA-MB
                 - GALA
                 - A2C
                 - PPO
@@ -748,8 +767,8 @@ spec:
                   vtraceCClip: 1.0
                 properties:
                   learningRate:
-                    description: 'Step size of the optimiser. Default: 0.0007; GALA-PPO 0.00025, GALA-SAC 0.003, PPO 0.00025,
-                      IMPALA 0.0006, GALA-PPO and PPO without images 0.0003.'
+                    description: 'Step size of the optimiser. Default: 0.0007; GALA-PPO 0.00025, GALA-SAC 0.003, GALA-MB 0.0005,
+                      PPO 0.00025, IMPALA 0.0006, GALA-PPO and PPO without images 0.0003.'
                     type: number
                     minimum: 0
                     maximum: 1
@@ -774,7 +793,7 @@ spec:
                     maximum: 2147483647
                   rolloutLength:
                     description: 'Steps of each simulator per update; with A2C, the n of the n-step return. Default: 5; GALA-PPO
-                      128, GALA-SAC 8, PPO 128, IMPALA 20.'
+                      128, GALA-SAC 8, GALA-MB 8, PPO 128, IMPALA 20.'
                     type: integer
                     minimum: 1
                     maximum: 16384
@@ -823,7 +842,7 @@ spec:
                     - sum
                   maxGradientNorm:
                     description: 'The gradient''s 2-norm is clipped to this, or to a multiple where large rewards are rare.
-                      Default: 0.5; GALA-SAC 100.0, A3C 40.0, IMPALA 40.0.'
+                      Default: 0.5; GALA-SAC 100.0, GALA-MB 0.001, A3C 40.0, IMPALA 40.0.'
                     type: number
                     minimum: 0
                     maximum: 1000000
@@ -943,19 +962,21 @@ spec:
                     maximum: 1
                     exclusiveMinimum: true
                   gradientStepsPerStep:
-                    description: 'GALA-SAC: gradient steps that each learner makes for each environment step of the whole
-                      run. More can save environment steps, and costs time. Unset = 1.'
+                    description: 'GALA-SAC, GALA-MB: gradient steps that each learner makes for each environment step of the
+                      whole run. More can save environment steps, and costs time. Unset = 1; with GALA-MB, whose steps cost
+                      more, 0.2.'
                     type: number
                     minimum: 0.001
                     maximum: 1000
                   minibatchSteps:
-                    description: 'GALA-SAC: environment steps in a gradient step''s minibatch. Unset = 128.'
+                    description: 'GALA-SAC: environment steps in a gradient step''s minibatch. GALA-MB: those in a minibatch
+                      of each member of its model. Unset = 128.'
                     type: integer
                     minimum: 2
                     maximum: 65536
                   bufferSteps:
-                    description: 'GALA-SAC: the most steps that each learner keeps in its replay buffer, in memory and beside
-                      its checkpoints. Unset = 1,000,000.'
+                    description: 'GALA-SAC, GALA-MB: the most steps that each learner keeps in its replay buffer, in memory
+                      and beside its checkpoints. Unset = 1,000,000.'
                     type: integer
                     minimum: 1000
                     maximum: 2147483647
@@ -967,9 +988,9 @@ spec:
                     minimum: -10
                     maximum: 0.5
                   dropStaleSteps:
-                    description: 'GALA-SAC: stored steps that other code or other kwargs have made are left out, and their
-                      files stay. false keeps them, as after a harmless edit. true also leaves out those of other spaces,
-                      or whose code is not recorded.'
+                    description: 'GALA-SAC, GALA-MB: stored steps that other code or other kwargs have made are left out,
+                      and their files stay. false keeps them, as after a harmless edit. true also leaves out those of other
+                      spaces, or whose code is not recorded.'
                     type: boolean
                   hindsight:
                     description: 'GALA-SAC: hindsight replay, for an environment with achieved_goal, desired_goal and compute_reward.

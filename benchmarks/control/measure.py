@@ -5,7 +5,8 @@
 
 Every learner has one simulator. It is checked during its training, and scored after it, with greedy actions on the
 same reserved scenarios. Each run appends a line of JSON to the file. `--set` applies to GALA's runs, and like `--steps`
-is recorded, so that one file can hold several trials. Requires `pip install -e '.[control-benchmark]'`.
+and the commit is recorded, so that one file can hold several trials.
+Requires `pip install -e '.[control-benchmark]'`.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import argparse
 import copy
 import itertools
 import os
+import subprocess
 import sys
 import tempfile
 from contextlib import closing
@@ -28,8 +30,19 @@ sys.path.extend(str(Path(__file__).parents[1] / folder) for folder in ("sac", "s
 from ppo_contenders import print_result
 from sac_rivals import RIVALS, TUNED_SBX
 
-from control.table import CONTENDERS, CONTROLLER, CORRECTING, NORMALISED_SBX, ROWS, SBX, format_table, read_rows
+from control.table import (
+    COMPARED,
+    CONTENDERS,
+    CONTROLLER,
+    GALA_RUNS,
+    NORMALISED_SBX,
+    ROWS,
+    TUNED,
+    format_table,
+    read_rows,
+)
 from control.tasks import TASKS, Env, Training, make_controller, play
+from control.tuning import measure_tuning
 
 CHECKS: Final = (0.1, 0.25, 0.5, 0.75)
 """The shares of a training's steps after which the policy is checked."""
@@ -61,14 +74,13 @@ class Checks:
             checks.append((learner.steps, play(self.env, model.predict, self._episodes)))
 
 
-def measure_gala(
-    task: str, env: Env, seed: int, steps: int, settings: list[str], *, correction: bool
-) -> dict[str, Any]:
-    """Train GALA-SAC, and score the stored model."""
+def measure_gala(task: str, contender: str, env: Env, seed: int, steps: int, settings: list[str]) -> dict[str, Any]:
+    """Train one of `GALA_RUNS`, and score the stored model."""
+    algorithm, correction = GALA_RUNS[contender]
     Checks.env, Checks.result = env, {"checks": []}
     with tempfile.TemporaryDirectory() as folder:
         run = gala.train(
-            algorithm="GALA-SAC",
+            algorithm=algorithm,
             environment=describe_environment(task, correction=correction),
             learners=1,
             total_steps=steps,
@@ -109,11 +121,21 @@ def measure(task: str, contender: str, seed: int = 0, steps: int = 0, settings: 
     with closing(TASKS[task].make()) as env:
         if contender == CONTROLLER:
             result: dict[str, Any] = {"returns": play(env, make_controller(task, env), TASKS[task].episodes)}
-        elif contender in (SBX, NORMALISED_SBX):
-            result = measure_sbx(task, env, seed, steps, normalises=contender == NORMALISED_SBX)
+        elif contender == TUNED:
+            result = measure_tuning(task, env, seed, steps)
+        elif contender in GALA_RUNS:
+            result = measure_gala(task, contender, env, seed, steps, list(settings))
         else:
-            result = measure_gala(task, env, seed, steps, list(settings), correction=contender == CORRECTING)
+            result = measure_sbx(task, env, seed, steps, normalises=contender == NORMALISED_SBX)
     return result | {"cpu_seconds": round(sum(os.times()[:4]) - began)}
+
+
+def name_commit() -> str:
+    """Return the checkout's commit, with `-dirty` if files have changed since."""
+    command = ["git", "describe", "--always", "--dirty", "--exclude=*"]
+    return subprocess.run(
+        command, cwd=Path(__file__).parent, capture_output=True, text=True, check=False
+    ).stdout.strip()
 
 
 def main() -> None:
@@ -121,18 +143,20 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--rows", type=Path, default=ROWS)
     parser.add_argument("--tasks", nargs="+", choices=list(TASKS), default=list(TASKS))
-    parser.add_argument("--contenders", nargs="+", choices=CONTENDERS, default=CONTENDERS)
+    parser.add_argument("--contenders", nargs="+", choices=CONTENDERS, default=COMPARED)
     parser.add_argument("--seeds", nargs="+", type=int, default=[1, 2, 3])
     parser.add_argument("--steps", type=int, help="of each training, in place of the task's")
     parser.add_argument("--set", action="append", default=[], metavar="PATH=VALUE", help="as for gala run")
-    options = parser.parse_args()
+    options, commit = parser.parse_args(), name_commit()
     for seed, task, contender in itertools.product(options.seeds, options.tasks, (CONTROLLER, *options.contenders)):
+        if contender == TUNED and not TASKS[task].gains:
+            continue
         run: dict[str, Any] = {"task": task, "contender": contender}
         if contender != CONTROLLER:
-            settings = [] if contender in (SBX, NORMALISED_SBX) else options.set
+            settings = options.set if contender in GALA_RUNS else []
             run |= {"seed": seed, "steps": options.steps or TASKS[task].steps, "settings": settings}
         if not any(run.items() <= row.items() for row in read_rows(options.rows)):
-            print_result(run | measure(**run), options.rows)
+            print_result(run | measure(**run) | {"commit": commit}, options.rows)
     print(format_table(read_rows(options.rows)))
 
 

@@ -11,16 +11,31 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any, Final
 
+import numpy as np
+from scipy import stats
+
 ROWS: Final = Path(__file__).parents[1] / "results/control/runs.jsonl"
 CONTROLLER: Final = "controller"
 SCRATCH: Final = "GALA-SAC"
 CORRECTING: Final = "GALA-SAC on the controller"
 SBX: Final = "SBX"
 NORMALISED_SBX: Final = "SBX, normalised"
-CONTENDERS: Final = (CONTROLLER, SCRATCH, CORRECTING, SBX, NORMALISED_SBX)
+TUNED: Final = "CMA-ES on the gains"
+MODEL_SCRATCH: Final = "GALA-MB"
+MODEL_CORRECTING: Final = "GALA-MB on the controller"
+GALA_RUNS: Final = {
+    SCRATCH: ("GALA-SAC", False),
+    CORRECTING: ("GALA-SAC", True),
+    MODEL_SCRATCH: ("GALA-MB", False),
+    MODEL_CORRECTING: ("GALA-MB", True),
+}
+"""The algorithm of each, and whether it corrects the controller."""
+COMPARED: Final = (CONTROLLER, TUNED, CORRECTING, MODEL_CORRECTING)
+"""The contenders that start from the controller, which are measured unless others are named."""
+CONTENDERS: Final = (*COMPARED, SCRATCH, MODEL_SCRATCH, SBX, NORMALISED_SBX)
 HEADER: Final = (
     *("task", "contender", "steps", "final score", "its seeds"),
-    *("against the controller", "steps to reach it", "to within 5 %", "failures in training"),
+    *("against the controller", "steps to reach it", "to within 5 %", "failures in training", "CPU seconds"),
 )
 
 Row = dict[str, Any]
@@ -35,6 +50,16 @@ def compute_lead(returns: list[float], controller: list[float]) -> float:
     """Return (score - controller's) / |controller's| on the episodes of `returns`: -90 against -100 gives 0.1."""
     baseline = fmean(controller[: len(returns)])
     return (fmean(returns) - baseline) / abs(baseline)
+
+
+def compute_margin(runs: list[Row], controller: list[float]) -> float:
+    """Return half the 95 % interval of the mean lead: the root of the summed squares of two of Student's.
+
+    One is over the seeds, and the other over the episodes, which all seeds share. With one seed there is no first one.
+    """
+    leads = (np.array([run["returns"] for run in runs]) - controller) / abs(fmean(controller))
+    means = [each for each in (leads.mean(0), leads.mean(1)) if len(each) > 1]
+    return float(np.linalg.norm([stats.t.ppf(0.975, len(each) - 1) * stats.sem(each) for each in means]))
 
 
 def find_crossing(run: Row, controller: list[float], tolerance: float = 0.0) -> int | None:
@@ -62,9 +87,11 @@ def summarise(runs: list[Row], controller: list[float]) -> list[str]:
     return [
         format_score(fmean(scores)),
         "; ".join(map(format_score, scores)),
-        f"{100 * fmean(compute_lead(run['returns'], controller) for run in runs):+,.1f} %",
+        f"{100 * fmean(compute_lead(run['returns'], controller) for run in runs):+,.1f}"
+        f" ± {100 * compute_margin(runs, controller):,.1f} %",
         *("; ".join("miss" if steps is None else f"{steps:,}" for steps in each) for each in crossings),
         "; ".join(f"{run['failures']:,}" for run in runs),
+        f"{fmean(run['cpu_seconds'] for run in runs):,.0f}",
     ]
 
 
@@ -72,7 +99,7 @@ def format_table(rows: list[Row]) -> str:
     """Return a Markdown table with a line for each task and contender. Other steps or settings get their own line."""
     lines = [list(HEADER), ["---"] * len(HEADER)]
     for task, controller in {row["task"]: row["returns"] for row in rows if row["contender"] == CONTROLLER}.items():
-        lines.append([f"**{task}**", CONTROLLER, "", format_score(fmean(controller)), "", "", "", "", ""])
+        lines.append([f"**{task}**", CONTROLLER, "", format_score(fmean(controller)), *[""] * 6])
         groups: dict[tuple[int, int, tuple[str, ...]], list[Row]] = {}
         for row in rows:
             if row["task"] == task and row["contender"] != CONTROLLER:

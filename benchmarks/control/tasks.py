@@ -1,4 +1,4 @@
-"""Six public simulators, each with a conventional controller, and the episodes on which every contender is scored.
+"""Eight public simulators, each with a conventional controller, and the episodes on which every contender is scored.
 
 An episode of any task terminates only by a failure. Each simulator's package is imported when it is created.
 """
@@ -15,6 +15,9 @@ import gymnasium as gym
 import numpy as np
 from gymnasium.spaces import Box
 from gymnasium.wrappers import FlattenObservation, TimeLimit
+
+from control.cessna import Cessna, CessnaAutopilot
+from control.wake import Wake, WakeTable
 
 Env = gym.Env[Any, Any]
 Step = tuple[Any, SupportsFloat, bool, bool, dict[str, Any]]
@@ -58,13 +61,15 @@ def make_motor() -> Env:
 class MotorPi:
     """gym-electric-motor's PI controller, which tunes itself from the motor's parameters."""
 
-    def __init__(self, env: Any) -> None:
+    def __init__(self, env: Any, factors: Any = (1.0,) * 4) -> None:
         for name in ("gem_controllers.block_diagrams", "gem_controllers.block_diagrams.block_diagram"):
             sys.modules[name] = MagicMock()  # they only draw, and import packages that are not declared
         from gem_controllers import GemController
 
         self._space = env.unwrapped.observation_space
         self._pi = GemController.make(env.unwrapped, MOTOR, block_diagram=False, plot_references=False)
+        loops = self._pi.controller.current_base_controller
+        loops.p_gain, loops.i_gain = loops.p_gain * factors[:2], loops.i_gain * factors[2:]
 
     def reset(self) -> None:
         self._pi.reset()
@@ -144,8 +149,8 @@ def make_arm() -> Env:
 class ArmProportional:
     """Moves the gripper towards the goal. Its gain is the best of 10, 20, 40 and 80 per metre."""
 
-    def __init__(self, env: Any, gain: float = 40.0) -> None:
-        self._space, self._gain = env.unwrapped.observation_space, gain
+    def __init__(self, env: Any, factors: Any = 1.0) -> None:
+        self._space, self._gain = env.unwrapped.observation_space, 40.0 * factors
 
     def __call__(self, observation: Any) -> Any:
         parts = gym.spaces.unflatten(self._space, observation)
@@ -201,12 +206,15 @@ class Quadrotor(gym.Env[Any, Any]):
 class QuadrotorSe3:
     """RotorPy's geometric controller."""
 
-    def __init__(self, env: Any) -> None:
+    def __init__(self, env: Any, factors: Any = (1.0,) * 5) -> None:
         from rotorpy.controllers.quadrotor_control import SE3Control
         from rotorpy.trajectories.hover_traj import HoverTraj
 
         self._drone = env.unwrapped
         self._control, self._target = SE3Control(self._drone.parameters), HoverTraj().update(0)
+        self._control.kp_pos = self._control.kp_pos * np.take(factors, [0, 0, 1])
+        self._control.kd_pos = self._control.kd_pos * np.take(factors, [2, 2, 3])
+        self._control.kp_att = self._control.kp_att * factors[4]
 
     def reset(self) -> None:
         """Do nothing, so that one instance serves all episodes."""
@@ -271,16 +279,19 @@ class Task(NamedTuple):
     """The episodes of each check during a training: the first of those of the final score."""
     episodes: int
     """The episodes of the final score."""
+    gains: int = 0
+    """The number of `factors` on its gains that the controller takes."""
 
 
 TASKS: Final = {
     "grid": Task(make_grid, GridMpc, 4000, 2, 4),
-    "motor": Task(make_motor, MotorPi, 10_000, 3, 10),
+    "motor": Task(make_motor, MotorPi, 10_000, 3, 10, gains=4),
     "reactor": Task(Reactor, ReactorNmpc, 10_000, 3, 10),
-    # These three had no part in the choice of GALA's defaults.
-    "arm": Task(make_arm, ArmProportional, 10_000, 5, 20),
-    "quadrotor": Task(lambda: TimeLimit(Quadrotor(), 150), QuadrotorSe3, 10_000, 3, 10),
+    "arm": Task(make_arm, ArmProportional, 10_000, 5, 20, gains=3),
+    "quadrotor": Task(lambda: TimeLimit(Quadrotor(), 150), QuadrotorSe3, 10_000, 3, 10, gains=5),
     "highway": Task(make_highway, HighwayIdm, 1200, 2, 5),
+    "cessna": Task(Cessna, CessnaAutopilot, 8000, 3, 40, gains=8),
+    "wake": Task(Wake, WakeTable, 6000, 5, 40, gains=4),
 }
 
 
@@ -305,20 +316,23 @@ class Training(gym.Wrapper[Any, Any, Any, Any]):
 
 def play(env: Env, predict: Predict, episodes: int) -> list[float]:
     """Return the returns of the scenarios 0 to `episodes` - 1."""
-    returns = []
-    for scenario in range(episodes):
-        observation, state, total, is_over = env.reset(seed=scenario)[0], None, 0.0, False
-        while not is_over:
-            action, state = predict(observation, state)
-            observation, reward, terminated, truncated, _ = env.step(action)
-            total, is_over = total + float(reward), terminated or truncated
-        returns.append(round(total, 4))
-    return returns
+    return [round(play_episode(env, predict, scenario)[0], 4) for scenario in range(episodes)]
 
 
-def make_controller(task: str, env: Any) -> Predict:
+def play_episode(env: Env, predict: Predict, scenario: int) -> tuple[float, bool]:
+    """Return the return of a scenario, and whether it has ended in a failure."""
+    observation, state, total = env.reset(seed=scenario)[0], None, 0.0
+    while True:
+        action, state = predict(observation, state)
+        observation, reward, terminated, truncated, _ = env.step(action)
+        total += float(reward)
+        if terminated or truncated:
+            return total, bool(terminated)
+
+
+def make_controller(task: str, env: Any, *factors: Any) -> Predict:
     """Return the task's controller for `env`, with its actions clipped to the space as GALA clips them."""
-    controller, space = TASKS[task].controller(env), env.action_space
+    controller, space = TASKS[task].controller(env, *factors), env.action_space
 
     def predict(observation: Any, state: Any) -> tuple[Any, Any]:
         if state is None and hasattr(controller, "reset"):

@@ -17,6 +17,7 @@ from gala import names
 GALA_A2C: Final = "GALA-A2C"
 GALA_PPO: Final = "GALA-PPO"
 GALA_SAC: Final = "GALA-SAC"
+GALA_MB: Final = "GALA-MB"
 GALA: Final = "GALA"
 A2C: Final = "A2C"
 PPO: Final = "PPO"
@@ -32,7 +33,7 @@ class AlgorithmTraits:
     """Role of every rank, except a central rank 0."""
     server_role: str | None = None
     """Role of rank 0 if all others depend on it; it then has no simulators. None if no rank is special."""
-    update: Literal["A2C", "PPO", "SAC", "V-trace"] | None = None
+    update: Literal["A2C", "PPO", "SAC", "model", "V-trace"] | None = None
     """The rule by which a learner updates its parameters; None if a custom trainer does."""
     gossips: bool = False
     """Whether learners exchange parameters with the neighbours that spec.topology gives them."""
@@ -48,6 +49,11 @@ class AlgorithmTraits:
     """Whether the policy is a `SoftActorCritic`: standard deviations that depend on the state, and Q networks.
 
     The Q networks make messages larger, and its model files fit no algorithm without this trait.
+    """
+    learns_model: bool = False
+    """Whether that policy is a `ModelBasedActor`, which has a model of the simulator in place of the Q networks.
+
+    It takes only vectors, and its model files fit no algorithm without this trait.
     """
     opens_ports: bool = False
     """Whether ranks also listen on dynamically chosen ports, as torch.distributed does."""
@@ -144,6 +150,17 @@ ALGORITHMS: Final[Mapping[str, AlgorithmTraits]] = MappingProxyType(
                 "max_gradient_norm": 100.0,
             },
             former_defaults={"learning_rate_schedule": "constant"},
+        ),
+        GALA_MB: AlgorithmTraits(
+            default_role=names.ROLE_ACTOR_LEARNER,
+            update="model",
+            gossips=True,
+            allows_independent=True,
+            replays=True,
+            soft_policy=True,
+            learns_model=True,
+            # Every gradient of the policy is cut to this length, so one that explodes moves it no further than others.
+            defaults={"learning_rate": 5e-4, "rollout_length": 8, "max_gradient_norm": 1e-3},
         ),
         GALA: AlgorithmTraits(default_role=names.ROLE_LEARNER, gossips=True),
         A2C: _SYNCHRONOUS,

@@ -16,7 +16,7 @@ def load(monkeypatch):
 
 def make_run(seed=1, returns=(-100, -100), checks=(), **others):
     run = {"task": "grid", "contender": "SBX", "seed": seed, "steps": 4000, "settings": [], "failures": 0}
-    return run | {"returns": returns, "checks": checks} | others
+    return run | {"returns": returns, "checks": checks, "cpu_seconds": 10 * seed} | others
 
 
 @pytest.mark.parametrize(
@@ -49,12 +49,12 @@ def test_the_table_averages_the_seeds_and_keeps_other_settings_and_tasks_apart(l
         {"task": "arm", "contender": "controller", "returns": [4, 4]},
     ]
     assert load("table").format_table(rows).splitlines()[2:] == [
-        "| **grid** | controller |  | -100 |  |  |  |  |  |",
-        "|  | GALA-SAC | 4,000 | -104 | -104 | -4.0 % | miss | 4,000 | 0 |",
-        "|  | GALA-SAC, spec.x=1 | 4,000 | -1,500 | -1,500 | -1,400.0 % | miss | miss | 0 |",
-        "|  | SBX | 4,000 | -90.0 | -110; -70.0 | +10.0 % | miss; 1,000 | miss; 1,000 | 3; 1,200 |",
-        "| **arm** | controller |  | 4.00 |  |  |  |  |  |",
-        "|  | SBX | 100 | 3.00 | 3.00 | -25.0 % | miss | miss | 0 |",
+        "| **grid** | controller |  | -100 |  |  |  |  |  |  |",
+        "|  | GALA-SAC | 4,000 | -104 | -104 | -4.0 ± 127.1 % | miss | 4,000 | 0 | 10 |",
+        "|  | GALA-SAC, spec.x=1 | 4,000 | -1,500 | -1,500 | -1,400.0 ± 127.1 % | miss | miss | 0 | 10 |",
+        "|  | SBX | 4,000 | -90.0 | -110; -70.0 | +10.0 ± 254.1 % | miss; 1,000 | miss; 1,000 | 3; 1,200 | 15 |",
+        "| **arm** | controller |  | 4.00 |  |  |  |  |  |  |",
+        "|  | SBX | 100 | 3.00 | 3.00 | -25.0 ± 0.0 % | miss | miss | 0 | 10 |",
     ]
 
 

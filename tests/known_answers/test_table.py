@@ -61,6 +61,9 @@ SAC = {
     **scale_steps(0.5),
     **tune(rolloutLength=None, epochs=None, minibatches=None, gradientStepsPerStep=0.125, minibatchSteps=64),
 }
+MB = SAC | {"algorithm": "GALA-MB", "learners": 2, "policy": {}}
+MB["environment"] = SAC["environment"] | {"simulators": 8}
+MB["hyperparameters"] = SAC["hyperparameters"] | {"gradientStepsPerStep": 0.25}
 
 COLUMNS = {
     "one": {"learners": 1},
@@ -78,7 +81,9 @@ COLUMNS = {
     "memory": INDEPENDENT | GRU | scale_steps(4 / 3),
     "gala-a2c": {"algorithm": "GALA-A2C", **scale_steps(3), **tune(learningRate=0.01)},
     "gala-sac": SAC,
+    "gala-mb": MB,
 }
+REPLAYING = "gala-sac", "gala-mb"
 NO_COLUMN = {
     "A2C": "It has the update of GALA-A2C and the all-reduce of PPO. worker/baselines compares it with one worker.",
     "A3C": "Its hub has threads and gRPC streams, which have no virtual time.",
@@ -120,6 +125,7 @@ ROWS = {
 # A target of one step passes a reward back only through observations that show its cause.
 SHOWN_DEBT = {"environment": {"kwargs": {"shows_debt": True}}, **tune(gaeLambda=None)}
 LATE_SAC = SHOWN_DEBT | {"learners": 1} | tune(gaeLambda=None, gradientStepsPerStep=2)
+LATE_MB = SHOWN_DEBT | {"learners": 1} | tune(gaeLambda=None, gradientStepsPerStep=0.5, learningRate=0.0005)
 ADJUSTED = {
     # Sixteen simulators would play only six episodes each, and the clip range limits what one episode teaches.
     **{("LateReward", column): scale_steps(2) for column in ("four", "four-independent", "one-batch", "resumed")},
@@ -131,17 +137,20 @@ ADJUSTED = {
     ("LateReward", "gala-sac"): LATE_SAC,
     **{(row, "gala-sac"): LATE_SAC | scale_steps(0.5) for row in ("EarlyReward", "Undiscounted")},
     ("Pause", "gala-a2c"): tune(targetKl=None),
-    ("Pause", "gala-sac"): tune(targetKl=None),
+    **{("Pause", column): tune(targetKl=None) for column in REPLAYING},
     ("RichScene", "memory"): scale_steps(1.5),
     ("RichScene", "synchronous-one-batch"): scale_steps(2),
-    ("SlowReset", "gala-sac"): SHOWN_DEBT,
+    **{("SlowReset", column): SHOWN_DEBT for column in REPLAYING},
+    **{(row, "gala-mb"): LATE_MB for row in ("LateReward", "EarlyReward", "Undiscounted")},
     ("TaskByIndex", "memory"): scale_steps(1.5),
     ("TaskByIndex", "four-whole-rollouts"): scale_steps(2),
 }
 """Further changes to single cells: settings that the algorithm needs or refuses, and more steps for a margin."""
-IMPOSSIBLE = {("Masks", column): "A continuous action has no mask." for column in ("continuous", "gala-sac")}
-IMPOSSIBLE |= {(row, "gala-sac"): "GALA-SAC refuses memory." for row in ("Cue", "SlowCue", "Marker")}
+IMPOSSIBLE = {("Masks", column): "A continuous action has no mask." for column in ("continuous", *REPLAYING)}
+IMPOSSIBLE |= dict.fromkeys(itertools.product(("Cue", "SlowCue", "Marker"), REPLAYING), "It refuses memory.")
 IMPOSSIBLE |= {("FarGoal", column): "Only GALA-SAC has hindsight." for column in COLUMNS if column != "gala-sac"}
+MISSED = {("LateReward", "gala-mb"): "The policy settles on the early reward before the model knows the late one."}
+"""Cells in which an algorithm is known to learn a wrong policy. Its page names them among its limits."""
 
 
 def merge(earlier, changes, spec=None):
@@ -162,7 +171,7 @@ def make_spec(row, column):
 
 def draw_sample():
     """Return few possible cells that have every row and every column."""
-    cells = [cell for cell in itertools.product(ROWS, COLUMNS) if cell not in IMPOSSIBLE]
+    cells = [cell for cell in itertools.product(ROWS, COLUMNS) if cell not in IMPOSSIBLE | MISSED]
     random.Random(0).shuffle(cells)
     sample = [
         (row, "one-batch") for row in ("LateReward", "EarlyReward", "Undiscounted")
@@ -179,6 +188,8 @@ SAMPLE = draw_sample()
 
 def parametrize(cells):
     def mark(cell):
+        if cell in MISSED:
+            return pytest.mark.xfail(reason=MISSED[cell], raises=AssertionError, strict=True)
         return pytest.mark.skip(reason=IMPOSSIBLE[cell]) if cell in IMPOSSIBLE else ()
 
     return pytest.mark.parametrize(("row", "column"), [pytest.param(*cell, marks=mark(cell)) for cell in cells])

@@ -38,7 +38,7 @@ from gala.report.render.formats import (
     format_timestamp,
 )
 from gala.report.render.markup import escape, render_badge, render_figure, render_note, render_swatch, render_tile
-from gala.report.run_figures import compare, controller, episodes, plots, tables, time_shares, timeline
+from gala.report.run_figures import compare, controller, episodes, learned_model, plots, tables, time_shares, timeline
 from gala.report.stamp import render_stamp
 from gala.support.plural import format_plural
 from gala.support.safe_json import text
@@ -238,6 +238,8 @@ def _draw_plots(run: Run) -> Iterator[Plot | None]:
         "Lower entropy means less random actions. The gradient norm is measured before clipping.",
     )  # fmt: skip
     yield from plots.plot_ppo(run)
+    yield learned_model.plot_errors(run)
+    yield learned_model.plot_gain(run)
     yield timeline.plot_timeline(run)
 
 

@@ -18,6 +18,7 @@ from gala.spec.defaults import MIN_DERIVED_ROLLOUT
 from gala.spec.parsing.schema import BY_ALGORITHM
 
 DEFAULT_GRADIENT_STEPS: Final = 1.0
+DEFAULT_MODEL_GRADIENT_STEPS: Final = 0.2
 DEFAULT_MINIBATCH_STEPS: Final = 128
 DEFAULT_BUFFER_STEPS: Final = 1_000_000
 DEFAULT_TARGET_ENTROPY: Final = -1.0
@@ -186,17 +187,19 @@ class Hyperparameters(Section):
     )
     gradient_steps_per_step: Annotated[Number, Field(ge=0.001, le=1000)] | None = Field(
         default=None,
-        description="GALA-SAC: gradient steps that each learner makes for each environment step of the whole run. More"
-        f" can save environment steps, and costs time. Unset = {DEFAULT_GRADIENT_STEPS:g}.",
+        description="GALA-SAC, GALA-MB: gradient steps that each learner makes for each environment step of the whole"
+        f" run. More can save environment steps, and costs time. Unset = {DEFAULT_GRADIENT_STEPS:g}; with GALA-MB,"
+        f" whose steps cost more, {DEFAULT_MODEL_GRADIENT_STEPS:g}.",
     )
     minibatch_steps: Annotated[Integer, Field(ge=2, le=65_536)] | None = Field(
         default=None,
-        description=f"GALA-SAC: environment steps in a gradient step's minibatch. Unset = {DEFAULT_MINIBATCH_STEPS}.",
+        description="GALA-SAC: environment steps in a gradient step's minibatch. GALA-MB: those in a minibatch of each"
+        f" member of its model. Unset = {DEFAULT_MINIBATCH_STEPS}.",
     )
     buffer_steps: Annotated[Integer, Field(ge=1000, le=2**31 - 1)] | None = Field(
         default=None,
-        description="GALA-SAC: the most steps that each learner keeps in its replay buffer, in memory and beside its"
-        f" checkpoints. Unset = {DEFAULT_BUFFER_STEPS:,}.",
+        description="GALA-SAC, GALA-MB: the most steps that each learner keeps in its replay buffer, in memory and"
+        f" beside its checkpoints. Unset = {DEFAULT_BUFFER_STEPS:,}.",
     )
     target_entropy: Annotated[Number, Field(ge=-10, le=0.5)] | None = Field(
         default=None,
@@ -206,9 +209,9 @@ class Hyperparameters(Section):
     )
     drop_stale_steps: Switch | None = Field(
         default=None,
-        description="GALA-SAC: stored steps that other code or other kwargs have made are left out, and their files"
-        " stay. false keeps them, as after a harmless edit. true also leaves out those of other spaces, or whose code"
-        " is not recorded.",
+        description="GALA-SAC, GALA-MB: stored steps that other code or other kwargs have made are left out, and their"
+        " files stay. false keeps them, as after a harmless edit. true also leaves out those of other spaces, or whose"
+        " code is not recorded.",
     )
     hindsight: Switch | None = Field(
         default=None,

@@ -77,6 +77,7 @@ _WITHOUT_TLS: Final = select_algorithms(lambda traits: not traits.supports_tls)
 _WITH_PPO: Final = select_algorithms(lambda traits: traits.update == "PPO")
 _WITH_REPLAY: Final = select_algorithms(lambda traits: traits.replays)
 _WITH_SOFT_POLICY: Final = select_algorithms(lambda traits: traits.soft_policy)
+_WITH_MODEL: Final = select_algorithms(lambda traits: traits.learns_model)
 
 
 def add_name_suffix(name: str, suffix: str) -> str:
@@ -215,10 +216,11 @@ _EXCHANGES_OFTEN: Final = "remove it, or use GALA-PPO: these learners exchange p
 class RunSpec(Section):
     """The algorithm, environment and settings of the training run."""
 
-    algorithm: Literal["GALA-A2C", "GALA-PPO", "GALA-SAC", "GALA", "A2C", "PPO", "A3C", "IMPALA"] = Field(
+    algorithm: Literal["GALA-A2C", "GALA-PPO", "GALA-SAC", "GALA-MB", "GALA", "A2C", "PPO", "A3C", "IMPALA"] = Field(
         default=GALA_PPO,
         description="GALA-A2C, GALA-PPO: learners gossip their parameters. GALA-SAC: the same with a replay buffer, for"
-        " bounded continuous actions. GALA: the same with a custom trainer."
+        " bounded continuous actions. GALA-MB: like GALA-SAC, through a learned model of the simulator, for"
+        " observations without images. GALA: the same with a custom trainer."
         " A2C, PPO: learners average their gradients at every step. A3C: rank 0 is a parameter server that the others"
         " push gradients to. IMPALA: rank 0 learns from the rollouts of the others, its actors."
         " Unset = GALA with a trainer; GALA-SAC with experience, hindsight, bufferSteps or gradientStepsPerStep;"
@@ -504,7 +506,31 @@ class RunSpec(Section):
             lambda spec: spec.policy.state_dependent_exploration,
             "has(self.policy.stateDependentExploration)",
             "must be unset",
-            "remove it: the policy learns a standard deviation for each state",
+            "remove it: the policy has its own kind of noise",
+        ),
+        _exclude_with(
+            _WITH_MODEL,
+            "hyperparameters.hindsight",
+            lambda spec: spec.hyperparameters.hindsight,
+            "has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight",
+            "must not be true",
+            "use GALA-SAC",
+        ),
+        _exclude_with(
+            _WITH_MODEL,
+            "policy.critic",
+            lambda spec: spec.policy.critic is not None,
+            "has(self.policy.critic)",
+            "must be unset",
+            "remove it, or use GALA-SAC: the model sees what the policy sees",
+        ),
+        _exclude_with(
+            _WITH_MODEL,
+            "policy.normalizeObservations",
+            lambda spec: spec.policy.normalize_observations is False,
+            "has(self.policy.normalizeObservations) && !self.policy.normalizeObservations",
+            "must not be false",
+            "remove it, or use GALA-SAC: the model works on normalised observations",
         ),
         _exclude_with(
             _WITH_REPLAY,

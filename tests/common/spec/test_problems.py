@@ -108,7 +108,8 @@ from run_documents import MINIMAL, problems, with_spec
         ),
         pytest.param(
             with_spec(algorithm="GALA-PPO2"),
-            "spec.algorithm: must be one of GALA-A2C, GALA-PPO, GALA-SAC, GALA, A2C, PPO, A3C, IMPALA, got 'GALA-PPO2';"
+            "spec.algorithm: must be one of GALA-A2C, GALA-PPO, GALA-SAC, GALA-MB, GALA, A2C, PPO, A3C, IMPALA,"
+            " got 'GALA-PPO2';"
             " did you mean GALA-PPO?",
             id="enum",
         ),

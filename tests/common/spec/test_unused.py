@@ -17,12 +17,14 @@ from run_documents import with_spec
 RUNS = {name: [f"algorithm={name}"] for name in ALGORITHMS} | {
     "GALA": ["algorithm=GALA", "trainer.id=a:B"],
     "GALA-SAC": ["algorithm=GALA-SAC", "totalSteps=5000000"],
+    "GALA-MB": ["algorithm=GALA-MB", "totalSteps=5000000"],
     "network": ["algorithm=GALA-PPO", "policy.network=a:B"],
 }
 ALL = set(RUNS)
 POLICIES, WINDOW, SERVERS = ALL - {"GALA"}, {"GALA-PPO", "network"}, {"A3C", "IMPALA"}
 PPO, GOSSIP = WINDOW | {"PPO"}, WINDOW | {"GALA", "GALA-A2C"}
-SAC = {"GALA-SAC"}
+MB = {"GALA-MB"}
+SAC = {"GALA-SAC"} | MB
 ON_POLICY = POLICIES - SAC
 ALWAYS = (
     "algorithm trainer learners totalSteps seed worker code storage callbacks tracking checkpoint runPolicy gossip.tls"
@@ -31,7 +33,7 @@ ALWAYS = (
 )
 """The fields and sections whose use depends neither on the algorithm nor on the network."""
 TABLE = [
-    (POLICIES, "", "precision=bfloat16"),
+    (POLICIES - MB, "", "precision=bfloat16"),
     (ALL, "environment.", 'id=ALE/Boxing-v5 simulators=8 totalSimulators=8 kwargs.a=1 wrappers=[{"id":"A"}]'),
     (POLICIES, "environment.", "preset=modern infoKeys=[a] infoSums=[a] infoMeans=[a] processes=2 threadsPerProcess=2"),
     (WINDOW | SAC, "environment.", "independent=true"),
@@ -43,25 +45,28 @@ TABLE = [
     (POLICIES, "hyperparameters.", "learningRate=0.1 learningRateSchedule=linear rolloutLength=9 discount=0.5"),
     (ON_POLICY, "hyperparameters.", "gaeLambda=0.5 entropyCoefficient=1 entropyCoefficientSchedule=linear"),
     (ON_POLICY, "hyperparameters.", "valueCoefficient=1 lossReduction=sum"),
-    (POLICIES, "hyperparameters.", "maxGradientNorm=1 rewardClipping=true normalizeRewards=false"),
+    (POLICIES, "hyperparameters.", "maxGradientNorm=1 rewardClipping=true"),
+    (POLICIES - MB, "hyperparameters.", "normalizeRewards=false"),
     (POLICIES, "hyperparameters.", "rewardRange.min=-1 rewardRange.max=1"),
     (PPO, "hyperparameters.", "stepsPerUpdate=4096 auxiliaryCoefficient=1 epochs=2 minibatches=2 clipRange=0.5"),
     (PPO, "hyperparameters.", "clipRangeSchedule=linear valueClipRange=1 targetKl=1 recomputeAdvantages=true"),
     (PPO, "hyperparameters.", "normalizeAdvantages=false"),
-    (PPO | SAC, "hyperparameters.", "adamEpsilon=0.1"),
-    (SAC, "hyperparameters.", "gradientStepsPerStep=2 minibatchSteps=9 bufferSteps=9999 targetEntropy=-2"),
-    (SAC, "hyperparameters.", "dropStaleSteps=true hindsight=true"),
+    (PPO | SAC - MB, "hyperparameters.", "adamEpsilon=0.1"),
+    (SAC, "hyperparameters.", "gradientStepsPerStep=2 minibatchSteps=9 bufferSteps=9999 dropStaleSteps=true"),
+    (SAC - MB, "hyperparameters.", "targetEntropy=-2 hindsight=true"),
     (ON_POLICY - PPO, "hyperparameters.", "rmsPropDecay=0.5 rmsPropEpsilon=0.5"),
     (GOSSIP, "hyperparameters.", "momentumWeight=1"),
     (WINDOW, "hyperparameters.", "rollingWindow=true"),
     ({"IMPALA"}, "hyperparameters.", "batchRollouts=2 vtraceRhoClip=2 vtraceCClip=2"),
-    (POLICIES, "policy.", "network=mlp rawObservations=true headSizes=[8] valueHeadSizes=[8] initialization=torch"),
-    (POLICIES, "policy.", "initialLogStd=-1 normalizeObservations=false normalizeImages=true"),
-    (POLICIES, "policy.", "critic.network=mlp critic.privileged=[a] critic.ignored=[a]"),
+    (POLICIES, "policy.", "network=mlp rawObservations=true headSizes=[8] initialization=torch"),
+    (POLICIES, "policy.", "initialLogStd=-1 normalizeImages=true"),
+    (POLICIES - MB, "policy.", "valueHeadSizes=[8] normalizeObservations=false"),
+    (POLICIES - MB, "policy.", "critic.network=mlp critic.privileged=[a] critic.ignored=[a]"),
     (POLICIES, "policy.", 'encoders=[{"id":"a:b"}]'),
     (ON_POLICY, "policy.", "recurrent=true stateDependentExploration.sampleEverySteps=2"),
     (ON_POLICY, "policy.", "memory.id=lstm memory.size=8 memory.kwargs.a=1 memory.weightsFrom=constructor"),
-    (POLICIES - {"network"}, "policy.", "hiddenSizes=[8] critic.hiddenSizes=[8] activation=relu"),
+    (POLICIES - {"network"}, "policy.", "hiddenSizes=[8] activation=relu"),
+    (POLICIES - MB - {"network"}, "policy.", "critic.hiddenSizes=[8]"),
     ({"network"}, "policy.", "kwargs.a=1 critic.kwargs.a=1"),
     (ALL, "policy.", "pretrained=a"),
     (POLICIES, "supervision.", "stepTimeoutSeconds=9 maxRestarts=2 failurePenalty=1"),
@@ -88,6 +93,7 @@ MEMORIES = {"policy.memory.size": "policy.memory.id=gru", "policy.memory.kwargs"
 """The fields of one kind of memory."""
 REFUSED_BY_SAC = ("policy.recurrent", "policy.memory", "policy.stateDependent")
 REFUSED_BY_SAC += ("gossip.everyUpdates", "gossip.maxStale", "diagnostics.")
+REFUSED_BY_MB = ("hyperparameters.hindsight", "policy.critic.", "policy.normalizeObservations")
 
 
 def parse(*settings):
@@ -131,6 +137,7 @@ def test_a_field_is_used_or_named_once(setting):
         except SpecError:
             assert name not in USERS[setting]
             is_refused = name in SAC and path.startswith(REFUSED_BY_SAC)
+            is_refused |= name in MB and path.startswith(REFUSED_BY_MB)
             assert is_refused or path in ("hyperparameters.targetKl", "hyperparameters.auxiliaryCoefficient")
             continue
         for each in (run, spec.parse(run.document())):

@@ -367,8 +367,8 @@ def load_pretrained(
         except CheckpointError:
             trained = read_model(Path(path)).spec
             seed, algorithm = safe_json.count(trained, "seed") or 0, safe_json.text(trained, "algorithm")
-            was_soft = ALGORITHMS.get(algorithm, UNKNOWN).soft_policy
-            if was_soft != ALGORITHMS[spec.algorithm].soft_policy:
+            was, now = ALGORITHMS.get(algorithm, UNKNOWN), ALGORITHMS[spec.algorithm]
+            if (was.soft_policy, was.learns_model) != (now.soft_policy, now.learns_model):
                 raise CheckpointError(
                     f"{path} was trained by {algorithm}, whose network is not that of {spec.algorithm}; use the same "
                     "algorithm, or train without pretrained"

@@ -104,4 +104,9 @@ CASES: Final = {
         steps=6_000,
         min_return=-600,  # random actions score -1,200
     ),
+    "mb": Case(
+        fields={"algorithm": "GALA-MB", "environment": {"id": "Pendulum-v1", "simulators": 4}},
+        steps=6_000,
+        min_return=-600,
+    ),
 }

@@ -9,13 +9,16 @@ import torch
 from torch import Tensor
 
 from gala.spec import Hyperparameters
+from gala_worker.algorithms.model_based import fitting, imagination, segments
+from gala_worker.algorithms.model_based.actuator import Actuator
 from gala_worker.algorithms.replay.sac.minibatch import Minibatch
 from gala_worker.algorithms.replay.sac.step import SAC
 from gala_worker.model import ActorCritic
 from gala_worker.model.batch import forward_batch
 from gala_worker.model.cache.rollout import ActivationCache
 from gala_worker.model.flat import FlatState
-from gala_worker.model.policy import SoftActorCritic
+from gala_worker.model.networks.world import MEMBERS, WorldPredictor
+from gala_worker.model.policy import ModelBasedActor, SoftActorCritic
 from gala_worker.players import Player
 
 PLAYED_STEPS: Final = 300
@@ -60,8 +63,11 @@ def measure_difference(policy: ActorCritic, observations: Tensor, device: torch.
 
     The reference is the plain forward pass on the CPU in float32. It is compared with both passes that training uses:
     the cached one of acting and A2C, and PPO's over a minibatch. `observations` are [T, B, ...].
-    GALA-SAC's gradient step is compared with itself on the CPU.
+    The gradients of GALA-SAC and GALA-MB are compared with themselves on the CPU.
     """
+    if isinstance(policy, ModelBasedActor):
+        on_both = (_differentiate_model(policy, observations, each) for each in (device, torch.device("cpu")))
+        return _find_largest_error(*on_both)
     if isinstance(policy, SoftActorCritic):
         rows = observations.flatten(0, 1)
         expected = _step_sac(policy, rows, torch.device("cpu"), torch.float32)
@@ -102,6 +108,27 @@ def _step_sac(policy: SoftActorCritic, rows: Tensor, device: torch.device, dtype
     batch = Minibatch(inputs.actor, inputs.critic, noise[:size].tanh(), ones, ones / 2, noise[size:])
     SAC(policy, flat, Hyperparameters(), dtype).step(batch, 0.0)
     return [flat.gradient_of(weight).cpu().flatten().clone() for weight in policy.parameters() if weight.ndim > 1]
+
+
+def _differentiate_model(policy: ModelBasedActor, observations: Tensor, device: torch.device) -> list[Tensor]:
+    """Return each layer's gradient of the three losses. The actions and rewards between observations are seeded."""
+    policy, length = copy.deepcopy(policy).to(device), segments.LENGTH + 1
+    states = policy.prepare(observations[: length + 1].flatten(0, 1).to(device)).view(
+        length + 1, observations.shape[1], -1
+    )
+    shape = (length, states.shape[1], policy.actions.num_outputs)
+    outputs = torch.randn(shape, generator=torch.Generator().manual_seed(0)).tanh().to(device)
+    world, actuator, rewards = policy.world, Actuator(policy), outputs[..., 0]
+    true, folds = torch.ones_like(rewards, dtype=torch.bool), torch.full_like(rewards, MEMBERS)
+    drawn = segments.Segments(states[:-1], states[1:], outputs, rewards, ~true, true, true, folds)
+    fitting.follow_scales(world, drawn, actuator)
+    rows = torch.arange(states.shape[1], device=device).expand(MEMBERS, -1)
+    examples = fitting.make_examples(WorldPredictor(world, learns=False), drawn, actuator).select(rows)
+    played = imagination.Imagination(world, actuator, 0.9, 1e6 * rewards).play(examples, policy.compute_means)
+    loss = fitting.compute_loss(world, examples, actuator) + imagination.prepare_value_loss(world, played)()
+    loss = loss + imagination.compute_policy_loss(played, 0.0)
+    weights = [each for each in policy.parameters() if each.ndim > 1 and each.requires_grad]
+    return [each.cpu().flatten() for each in torch.autograd.grad(loss, weights)]
 
 
 def _differentiate(policy: ActorCritic, flat: FlatState, parameters: Tensor, values: Tensor) -> list[Tensor]:

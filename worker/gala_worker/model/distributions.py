@@ -442,18 +442,19 @@ class Product(ActionDistribution):
         return torch.cat([each.reshape(*like.shape[:-1], -1).to(torch.float32) for each in actions], -1)
 
 
-def _require_bounded_box(space: gymnasium.Space[Any]) -> gymnasium.spaces.Box:
+def require_bounded_box(space: gymnasium.Space[Any], algorithm: str) -> None:
+    """Raise SimulatorError unless `space` suits a `SquashedGaussian`, which the `algorithm` has."""
     if isinstance(space, MixedSpace) or not isinstance(space, gymnasium.spaces.Box):
         found = " and ".join(map(str, space.groups)) if isinstance(space, MixedSpace) else space
         raise SimulatorError(
-            f"spec.algorithm: GALA-SAC needs continuous actions (Box), but the environment's are {found}; use GALA-PPO"
+            f"spec.algorithm: {algorithm} needs continuous actions (Box), but the environment's are {found}; use "
+            "GALA-PPO"
         )
     if not (np.abs([space.low, space.high]).astype(np.float64) < MAX_SQUASHED_BOUND).all():
         raise SimulatorError(
-            f"spec.algorithm: GALA-SAC needs bounded actions, but the environment's are {space}; give its action_space "
-            "the bounds of the useful actions, or use GALA-PPO"
+            f"spec.algorithm: {algorithm} needs bounded actions, but the environment's are {space}; give its "
+            "action_space the bounds of the useful actions, or use GALA-PPO"
         )
-    return space
 
 
 def make_distribution(
@@ -461,10 +462,11 @@ def make_distribution(
 ) -> ActionDistribution:
     """Return the distribution for a space that `adapt_actions` accepts. `conventions` selects the scaling of a Box.
 
-    GALA-SAC's is `squashed`.
+    GALA-SAC's is `squashed`; see `require_bounded_box`.
     """
     if squashed:
-        return SquashedGaussian(_require_bounded_box(space))
+        assert isinstance(space, gymnasium.spaces.Box)
+        return SquashedGaussian(space)
     if isinstance(space, gymnasium.spaces.Discrete):
         return Categorical(space)
     if isinstance(space, MixedSpace):

@@ -10,6 +10,7 @@ Acting, learning and export all use these methods. A fast path hands `run` a fun
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
@@ -36,6 +37,7 @@ from gala_worker.model.distributions import (
     StateDependentGaussian,
     make_distribution,
     mask_logits,
+    require_bounded_box,
 )
 from gala_worker.model.flat import ModelDescription
 from gala_worker.model.guard import Guard
@@ -48,6 +50,7 @@ from gala_worker.model.networks.multi_input import MultiInputTrunk
 from gala_worker.model.networks.network import Mlp, Nature32, init_orthogonal
 from gala_worker.model.networks.trunks import PRIVILEGED, describe_trunks, plan_trunks
 from gala_worker.model.networks.trunks import Trunk as Trunk
+from gala_worker.model.networks.world import World
 from gala_worker.model.normalisation.images import FloatImageNormalisation, ImageNormalisation, measure_statistics
 from gala_worker.model.normalisation.vectors import RunningNormalisation
 from gala_worker.model.sequences import Sequences, cut_at_starts, run_sequences
@@ -464,6 +467,26 @@ class SoftActorCritic(ActorCritic):
         return features.to(torch.float32)
 
 
+class ModelBasedActor(SoftActorCritic):
+    """GALA-MB's policy: the same actor, with a model of the simulator in place of the critics. Its noise is set."""
+
+    def __init__(self, *args: Any, initial_log_std: float, **kwargs: Any) -> None:
+        super().__init__(*args, initial_log_std=initial_log_std, **kwargs)
+        del self.critics
+        self.world = World(self.critic_trunk.num_features, self.actions.num_outputs)
+        self.initial_noise = math.exp(initial_log_std)
+
+    def set_noise(self, noise: float) -> None:
+        """Give the actions this standard deviation before the tanh, in every state."""
+        self.policy_head.weight.data[self.actions.num_outputs :] = 0
+        self.set_initial_log_std(math.log(noise))
+
+    def compute_means(self, states: Tensor) -> Tensor:
+        """Return the means [..., D] before the tanh, for prepared inputs [..., S]."""
+        parameters = self.compute_action_parameters(self.trunk(states.flatten(0, -2)))
+        return parameters[:, : self.actions.num_outputs].view(*states.shape[:-1], -1)
+
+
 def make_run_policy(
     spec: RunSpec, observations: gymnasium.Space[Any], actions: gymnasium.Space[Any], **options: Any
 ) -> ActorCritic:
@@ -501,7 +524,9 @@ def make_policy(
             f"the environment has called torch.set_default_dtype({dtype}), but policies must be float32; "
             "pass dtype= where the environment creates its tensors instead"
         )
-    is_soft = ALGORITHMS.get(algorithm, UNKNOWN).soft_policy
+    traits = ALGORITHMS.get(algorithm, UNKNOWN)
+    if is_soft := traits.soft_policy:
+        require_bounded_box(action_space, algorithm)
     actions = make_distribution(action_space, conventions, squashed=is_soft)
     assert isinstance(observation_space, gymnasium.spaces.Box)  # a `SpaceAdapter` has converted it
     encoders = None
@@ -522,6 +547,11 @@ def make_policy(
     critic = policy.critic or Critic()
     plans = plan_trunks(space, policy.model_copy(update={"critic": critic}) if is_soft else policy, conventions)
     actor = plans[0]
+    if traits.learns_model and (len(space.shape) > 1 or actor.feed.reader is not None or actor.network != "mlp"):
+        raise SimulatorError(
+            f"spec.algorithm: {algorithm} needs observations without images and the built-in mlp, but they are {space} "
+            f"and the network is {actor.network}; use GALA-SAC"
+        )
     distinct = plans[:1] if plans[-1].has_inputs_of(actor) else plans
     vector_size = sum(plan.vector_size for plan in distinct)
     normalises = vector_size > 0 and policy.normalize_observations is not False
@@ -534,7 +564,8 @@ def make_policy(
             trunks = [actor.build(), Mlp(plans[1].vector_size, ()) if is_mlp else plans[1].build()]
             wider = [max(size, MIN_CRITIC_WIDTH) for size in policy.hidden_sizes]
             sizes = (*(critic.hidden_sizes or wider), *value_head_sizes) if is_mlp else value_head_sizes or wider
-            make, value_head_sizes = partial(SoftActorCritic, critic_sizes=sizes), ()
+            kind = ModelBasedActor if traits.learns_model else SoftActorCritic
+            make, value_head_sizes = partial(kind, critic_sizes=sizes), ()
         else:
             trunks = [plan.build() for plan in plans]
         model = make(

@@ -90,7 +90,7 @@ def load_weights(given: Mapping[str, Tensor], flat: FlatState, policy: Policy) -
 
 
 def _is_of_critics(name: str) -> bool:
-    return name.startswith("critics.")
+    return name.startswith(("critics.", "world."))
 
 
 def _is_mean(tensor: Tensor, target: str, own: Mapping[str, Tensor]) -> bool:

@@ -29,6 +29,11 @@ def make_algorithm(setup: Setup, acting: PolicySetup) -> Algorithm:
             from gala_worker.algorithms.replay.sac.rule import SacRule
 
             return ReplayLearner(setup, acting, SacRule(setup, acting))
+        case "model", "gossip":
+            from gala_worker.algorithms.model_based.rule import ModelBasedRule
+            from gala_worker.algorithms.replay.learner import ReplayLearner
+
+            return ReplayLearner(setup, acting, ModelBasedRule(acting))
         case "A2C", "all-reduce":
             from gala_worker.baselines.allreduce.a2c import SynchronousA2C
 

@@ -103,6 +103,12 @@ def _make_table(spec: RunSpec, findings: Findings) -> list[tuple[object, str, st
             " hyperparameters.rmsPropEpsilon hyperparameters.momentumWeight diagnostics",
             by_algorithm,
         ),
+        (
+            traits.learns_model,
+            "hyperparameters.targetEntropy hyperparameters.normalizeRewards hyperparameters.adamEpsilon"
+            " policy.valueHeadSizes precision",
+            by_algorithm,
+        ),
         (traits.update == "PPO", "hyperparameters.rmsPropDecay hyperparameters.rmsPropEpsilon", by_algorithm),
         (
             traits.update != "V-trace",

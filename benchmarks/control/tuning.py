@@ -1,0 +1,36 @@
+"""The rival that needs no policy: the controller with its gains tuned by CMA-ES, in as many steps as a training has."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import Any, Final
+
+import numpy as np
+from gymnasium.wrappers import RecordEpisodeStatistics
+
+from control.tasks import FIRST_TRAINING_SCENARIO, TASKS, Env, make_controller, play, play_episode
+
+FIRST_SPREAD: Final = 0.3
+"""Of the logarithms of the factors on the gains, which begin at 1."""
+
+
+def measure_tuning(task: str, env: Env, seed: int, steps: int) -> dict[str, Any]:
+    """Tune the gains, and score the mean of the last distribution. A generation's candidates play the same episode.
+
+    It makes whole generations until it has `steps`, so it may get somewhat more than a training does.
+    """
+    import cma
+
+    rng, failures = np.random.default_rng(seed), 0
+    search = cma.CMAEvolutionStrategy(np.zeros(TASKS[task].gains), FIRST_SPREAD, {"seed": seed + 1, "verbose": -9})
+    with closing(RecordEpisodeStatistics(TASKS[task].make(), steps)) as training:
+        while sum(training.length_queue) < steps:
+            scenario, candidates = int(rng.integers(FIRST_TRAINING_SCENARIO, 2**31)), search.ask()
+            played = [
+                play_episode(training, make_controller(task, training, np.exp(it)), scenario) for it in candidates
+            ]
+            search.tell(candidates, [-total for total, _ in played])
+            failures += sum(has_failed for _, has_failed in played)
+    factors = np.exp(search.result.xfavorite)
+    returns = play(env, make_controller(task, env, factors), TASKS[task].episodes)
+    return {"returns": returns, "checks": [], "failures": failures, "factors": factors.round(3).tolist()}

@@ -1,0 +1,74 @@
+"""How far GALA-MB trusts its model. An *error* is one of `fitting.measure_errors`: 0 is exact, and 1 is untrained."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from gala_worker.algorithms.model_based.fitting import MIN_ERROR, Examples
+from gala_worker.algorithms.model_based.imagination import Imagination
+from gala_worker.environments.spaces.tensors import upload
+
+FIRST_PULL: Final = 20.0
+ERROR_PULL: Final = 30.0
+MAX_ERROR: Final = 3.0
+SHARES: Final = (1.0, 0.7, 0.3, 0.0)
+MAX_GAIN: Final = 0.5
+"""The most that a rollout's gain counts in `choose_share`, in reward sizes for each step. Losses count in full. A huge
+gain is usually a disaster of the controller that only the model has seen."""
+OVERFIT: Final = 1.3
+"""The ratio of the error on held-out steps to that on the others, above which the weight decay rises."""
+DECAY_RANGE: Final = (2e-5, 2e-3)
+DECAY_CHANGES: Final = (0.9, 1.15)
+LAST_NOISE: Final = 0.3
+NOISE_STEPS: Final = 4000
+
+
+def compute_pull(error: float, steps: float) -> float:
+    """Return the cost of a correction's mean square, in reward sizes for each step.
+
+        pull = FIRST_PULL / k^2 + ERROR_PULL x error^8 / k,    k = the steps learned from / 1000
+
+    The second term fades too, since an error that lasts is the simulator's own noise, which more steps average out.
+    """
+    error, thousands = min(error, MAX_ERROR) if math.isfinite(error) else MAX_ERROR, steps / 1000
+    return FIRST_PULL / thousands**2 + ERROR_PULL * error**8 / thousands
+
+
+def choose_share(imagination: Imagination, starts: Examples, act: Callable[[Tensor], Tensor]) -> float:
+    """Return the best of the `SHARES` of a correction. Gradients do not lead out of one whose rollouts all fail."""
+    shares = upload(np.array(SHARES, np.float32).repeat(starts.rewards.shape[-1])[:, None], starts.rewards.device)
+    repeated = Examples(*(torch.cat([each] * len(SHARES), 2) for each in starts))
+    returns = imagination.play(repeated, lambda states: shares * act(states)).returns[:, 0]
+    returns = torch.unflatten(returns, 1, (len(SHARES), -1)) / imagination.horizon
+    gains = returns - returns[:, -1:]
+    counted = torch.where(gains > 0, MAX_GAIN * torch.tanh(gains / MAX_GAIN), gains).mean((0, 2))
+    return SHARES[int(counted.nan_to_num(-math.inf).argmax())]
+
+
+def predict_gain(imagination: Imagination, starts: Examples, act: Callable[[Tensor], Tensor]) -> float:
+    """Return the correction's gain over the controller, in reward sizes for each step.
+
+    That is the mean gain of correcting one stored step and no later one (Kakade and Langford 2002, lemma 6.1). Whole
+    rollouts would understate it, since the model's states lack the disturbances that a correction answers.
+    """
+    first = act(starts.states[0])
+    zero, once = torch.zeros_like(first), iter([first])
+    corrected, bare = (imagination.play(starts, each) for each in (lambda _: next(once, zero), lambda _: zero))
+    return float((corrected.returns - bare.returns)[:, 0].mean())
+
+
+def adapt_decays(decays: Tensor, held_out: Tensor, learned: Tensor) -> Tensor:
+    """Return the weight decays for the next round, given the errors of their networks."""
+    ratios = ((held_out + MIN_ERROR) / (learned + MIN_ERROR) / OVERFIT).nan_to_num(1.0)
+    return (decays * ratios.clamp(*DECAY_CHANGES)).clamp(*DECAY_RANGE)
+
+
+def narrow_noise(first: float, steps: float) -> float:
+    """Return the noise of a policy without a controller. It falls to the share `LAST_NOISE` in `NOISE_STEPS`."""
+    return first * math.pow(LAST_NOISE, min(1.0, steps / NOISE_STEPS))
