@@ -1,7 +1,7 @@
 """A custom memory to copy and change: attention over the last steps. Also a task that needs memory.
 
 Run it with `gala run examples/memory.yaml`. GALA resets the state with each episode, and keeps one for each simulator.
-See docs/reference/memory.md.
+See docs/reference/networks.md.
 """
 
 import gymnasium

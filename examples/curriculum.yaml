@@ -21,4 +21,4 @@ spec:
   worker:
     gpus: 0                   # per learner
   evaluation: {everySteps: 20000, episodes: 2}   # of the whole lock: 1 if it opens
-  # tracking: {mlflow: {uri: "http://localhost:5000"}}   # live curves; see docs/reference/tracking.md
+  # tracking: {mlflow: {uri: "http://localhost:5000"}}   # live curves; see docs/reference/dashboard.md

@@ -4,7 +4,7 @@ kind: GalaRun
 metadata:
   name: mujoco
 spec:
-  algorithm: GALA-PPO         # its defaults are for such tasks; docs/reference/algorithms.md says what to tune
+  algorithm: GALA-PPO         # its defaults are for such tasks; docs/algorithms/gala-ppo.md says what to tune
   environment:
     id: Hopper-v5             # or HalfCheetah-v5, Walker2d-v5, Ant-v5, Humanoid-v5
   code:

@@ -1,4 +1,4 @@
-"""Take the pictures of reports in the guide and in docs/reference/report.md, from runs with the default seed.
+"""Take the pictures of reports in the guide and in docs/reference/dashboard.md, from runs with the default seed.
 
     python docs/_site/report_pictures.py
 

@@ -80,7 +80,7 @@ def test_every_state_is_explained() -> None:
 
 
 def test_every_metric_of_the_operator_is_explained() -> None:
-    text, page = (CODE / "metrics.py").read_text(), (ROOT / "docs/admin/monitoring.md").read_text()
+    text, page = (CODE / "metrics.py").read_text(), (ROOT / "docs/admin/operator.md").read_text()
     for name in set(re.findall(r'"(galarun_\w+)"', text)):
         assert re.search(rf"`{name}(_total)?[`{{]", page), name
 

@@ -281,7 +281,7 @@ def test_prometheus_operator_resources_are_off_by_default(render: Render) -> Non
 def test_every_alert_is_installed_documented_and_can_be_left_out(render: Render) -> None:
     (rule,) = of(render(ALL_ON), "PrometheusRule")
     alerts = {alert["alert"]: alert for group in rule["spec"]["groups"] for alert in group["rules"]}
-    handbook = (ROOT / "docs/admin/monitoring.md").read_text()
+    handbook = (ROOT / "docs/admin/operator.md").read_text()
     for name, alert in alerts.items():
         assert f"`{name}`" in handbook
         assert "__" not in alert["expr"]

@@ -10,7 +10,7 @@ import pytest
 import gala
 from network_cases import model_of, train
 
-PAGE = Path(__file__).parents[2] / "docs/reference/multi-agent.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/environments.md"
 
 
 class Pair(pettingzoo.ParallelEnv):

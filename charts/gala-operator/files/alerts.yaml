@@ -1,5 +1,5 @@
 # The alerts of prometheusrule.yaml, which fills in __JOB__, __NAMESPACE__ and __RESYNCS__.
-# Causes and remedies: docs/admin/monitoring.md, section Alerts.
+# Causes and remedies: docs/admin/operator.md, section Alerts.
 operator:
   - alert: GalaOperatorDown
     expr: absent(up{job="__JOB__", namespace="__NAMESPACE__"} == 1)

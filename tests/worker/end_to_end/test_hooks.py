@@ -260,7 +260,7 @@ except UsageError as error:
 
 
 def test_a_default_server_takes_the_manuals_host_name_and_a_refused_one_is_explained(mlflow):
-    (documented,) = re.findall(r'mlflow: \{uri: "(.*?)"', (ROOT / "docs/reference/tracking.md").read_text())
+    (documented,) = re.findall(r'mlflow: \{uri: "(.*?)"', (ROOT / "docs/reference/dashboard.md").read_text())
     program = """
 import socket
 resolve = socket.getaddrinfo

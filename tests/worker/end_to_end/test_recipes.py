@@ -1,4 +1,4 @@
-"""The recipes of docs/reference/batched.md with the real libraries. A test is skipped without its library."""
+"""The recipes of docs/reference/environments.md with the real libraries. A test is skipped without its library."""
 
 import importlib.util
 import re
@@ -10,7 +10,7 @@ from batched_environments import PPO_SETTINGS
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(900)]
 
-PAGE = (Path(__file__).parents[3] / "docs/reference/batched.md").read_text()
+PAGE = (Path(__file__).parents[3] / "docs/reference/environments.md").read_text()
 
 
 @pytest.fixture

@@ -25,7 +25,7 @@ from replay_runs import VirtualRun
 
 pytestmark = [pytest.mark.slow, pytest.mark.learning, pytest.mark.usefixtures("one_compute_thread")]
 
-GUIDE = Path(__file__).parents[4] / "docs/guide/sac.md"
+GUIDE = Path(__file__).parents[4] / "docs/algorithms/gala-sac.md"
 RANGE = {"rewardRange": {"min": -1, "max": 1}}
 
 

@@ -1,4 +1,4 @@
-"""Conversion of a policy's actions to an environment's (docs/reference/spaces.md).
+"""Conversion of a policy's actions to an environment's (docs/reference/environments.md).
 
 A policy has one of four flat kinds: choices from 0, binary actions, float32 numbers, or a `MixedSpace` of these. The
 parts of a Dict or Tuple are joined by kind, so that one with parts of a single kind needs no `MixedSpace`.

@@ -1,4 +1,4 @@
-"""Conversion of an environment's observations to the few kinds that the networks take (docs/reference/spaces.md).
+"""Conversion of an environment's observations to the few kinds that the networks take (docs/reference/environments.md).
 
 * An image or a stack of images: `[C, H, W]`, uint8 or float32, with the stack folded into the channels.
 * Any other Box, and MultiBinary: a flat float32 vector.

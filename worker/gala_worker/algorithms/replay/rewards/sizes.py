@@ -1,4 +1,4 @@
-"""Statistics of the rewards in a buffer. docs/reference/algorithms.md has the formulas."""
+"""Statistics of the rewards in a buffer. docs/algorithms/gala-ppo.md has the formulas."""
 
 from __future__ import annotations
 
