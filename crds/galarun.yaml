@@ -4807,7 +4807,7 @@ spec:
                     type: object
                     properties:
                       reason:
-                        description: TooLarge, Refused or Unreadable.
+                        description: TooLarge, Refused, NoRoom or Unreadable.
                         type: string
                         maxLength: 256
                       message:

@@ -126,7 +126,7 @@ def _render_sections(path: str, schema: Schema, *, fixed: bool) -> Iterator[str]
 def _render_defaults() -> str:
     """Return the table of the hyperparameters whose default depends on the algorithm."""
     columns = {
-        "GALA-PPO, PPO": choose_defaults({"algorithm": "PPO"}),
+        "GALA-PPO, PPO": {**ALGORITHMS["PPO"].defaults, **choose_defaults({"algorithm": "PPO"})},
         "the same on images": ALGORITHMS["PPO"].defaults,
         "GALA-A2C, A2C": {},
         **{name: traits.defaults for name, traits in ALGORITHMS.items() if traits.defaults and traits.update != "PPO"},

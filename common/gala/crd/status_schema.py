@@ -286,7 +286,7 @@ class RequestedSize(Record):
 class CopyFailure(Record):
     """A failed attempt to copy the results into Secrets."""
 
-    reason: str = field("TooLarge, Refused or Unreadable.", str, maxLength=256)
+    reason: str = field("TooLarge, Refused, NoRoom or Unreadable.", str, maxLength=256)
     message: str = field("Cause of the failure.", str, maxLength=MAX_CAUSE)
     time: Time | None = field("Time of the attempt.")
 
