@@ -1,5 +1,5 @@
 # The alerts of prometheusrule.yaml, which fills in __JOB__, __NAMESPACE__ and __RESYNCS__.
-# Causes and remedies: docs/admin/operator.md, section Alerts.
+# docs/admin/operator.md lists them.
 operator:
   - alert: GalaOperatorDown
     expr: absent(up{job="__JOB__", namespace="__NAMESPACE__"} == 1)
@@ -7,14 +7,14 @@ operator:
     labels: {severity: critical}
     annotations:
       summary: The GALA operator is down
-      description: Runs keep training, but failed learners are not replaced, new runs do not start, and no status is updated.
+      description: Runs keep training, but failed learners are not replaced, new runs do not start, and no status is updated. Check the operator's pod, and the chart's monitoring.namespace.
   - alert: GalaOperatorHasNoLeader
     expr: max(galarun_operator_is_leader{job="__JOB__", namespace="__NAMESPACE__"}) < 1
     for: 5m
     labels: {severity: critical}
     annotations:
       summary: The GALA operator has no leader
-      description: Replicas are up, but none holds the Lease or reaches the API server.
+      description: Replicas are up, but none holds the Lease or reaches the API server. Read their logs.
   - alert: GalaReconcileErrors
     expr: |
       sum(rate(galarun_operator_reconcile_total{job="__JOB__", namespace="__NAMESPACE__", result="error"}[10m]))
@@ -50,7 +50,7 @@ operator:
     labels: {severity: warning}
     annotations:
       summary: The GALA operator has not resynced its cache with the API server
-      description: Its decisions may be based on a stale cache.
+      description: Its decisions may be based on a stale cache. Read its log, and restart it.
 runs:
   - alert: GalaRunDegraded
     expr: max by (namespace, name) (galarun_run_info{job="__JOB__", state="Degraded"}) == 1
@@ -129,7 +129,7 @@ learners:
     labels: {severity: warning}
     annotations:
       summary: "Learner {{ $labels.rank }} of {{ $labels.namespace }}/{{ $labels.run }} mixes stale parameters"
-      description: "Parameters are {{ $value }} seconds old when mixed: the network is slow, or a learner's updates take very long."
+      description: "Parameters are {{ $value }} seconds old when mixed: the network is slow, or a learner's updates take very long. gossip.precision bfloat16 halves the messages, and a larger gossip.everyUpdates sends fewer."
   - alert: GalaCheckpointsStale
     expr: |
       max by (namespace, run, rank) (increase(gala_events_total{event="checkpoint"}[6h])) == 0
