@@ -1,14 +1,13 @@
 """The controller: it passes a run's cached state to `decide` and performs the resulting actions.
 
-The work queue calls `reconcile`, which has two parts: the actions, and then the status and Events. The second part may
-be deferred while other runs are missing pods. In the steady state nothing is written, because `decide` returns only
-differences and the status is patched only if it has changed.
+The work queue calls `reconcile`, which performs the actions, and then writes the status and posts the Events. In the
+steady state nothing is written, because `decide` returns only differences and the status is patched only if it has
+changed.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -53,7 +52,6 @@ from gala_operator.reconcile.ended import quota
 from gala_operator.reconcile.learners import queueing
 from gala_operator.reconcile.status.status import with_problem
 from gala_operator.settings import OperatorSettings
-from gala_operator.workqueue import DeferredWork
 
 log = logging.getLogger(__name__)
 
@@ -119,39 +117,26 @@ class RunController:
         self._supplied: dict[Key, frozenset[str]] = {}
         """The uids of each run's starting pods for which its Secret is known to exist."""
 
-    async def reconcile(self, key: Key) -> DeferredWork:
-        """Reconcile one run. Return a callback that writes its status and Events.
+    async def reconcile(self, key: Key) -> float | None:
+        """Reconcile one run. Return the seconds until its next reconcile, or None if only a change calls for one.
 
         Raises:
-            ApiError: a request failed, here or in the callback. Later actions were skipped, unless the refused object
-                was optional. A refusal is reported in the status at once; another failure, such as a 500 from an
-                unreachable admission webhook, when it occurs twice in a row.
+            ApiError: a request failed. Later actions were skipped, unless the refused object was optional. A refusal is
+                reported in the status at once; another failure, such as a 500 from an unreachable admission webhook,
+                when it occurs twice in a row.
         """
         began = time.perf_counter()
-        with self._count_errors(key):
-            report = await self._execute(key)
-        spent = time.perf_counter() - began
+        try:
+            with run_context(*key):
+                seconds = await self._execute(key)
+        except BaseException:
+            self._metrics.reconciles.labels("error").inc()
+            raise
+        self._metrics.reconcile_seconds.observe(time.perf_counter() - began)
+        self._metrics.reconciles.labels("success").inc()
+        return seconds
 
-        async def deferred() -> float | None:
-            began = time.perf_counter()
-            with self._count_errors(key):
-                seconds = await report()
-            self._metrics.reconcile_seconds.observe(spent + time.perf_counter() - began)
-            self._metrics.reconciles.labels("success").inc()
-            return seconds
-
-        return deferred
-
-    @contextlib.contextmanager
-    def _count_errors(self, key: Key) -> Iterator[None]:
-        with run_context(*key):
-            try:
-                yield
-            except BaseException:
-                self._metrics.reconciles.labels("error").inc()
-                raise
-
-    async def _execute(self, key: Key) -> DeferredWork:
+    async def _execute(self, key: Key) -> float | None:
         await self._remove_queue_finalizers(key)
         run = self._cache.run(key)
         if run is None:
@@ -162,7 +147,7 @@ class RunController:
             self._supplied.pop(key, None)
             self._pod_events.forget(key)
             self._workloads.forget(key)
-            return _do_nothing
+            return None
         run, now, version = defaults.with_metadata(run, self._settings), self._clock(), self._cache.version(key)
         observed = self._workloads.add_to(key, self._pod_events.add_warnings(key, self._cache.observed(key)))
         if run.recorded.has_ended and quota.is_wanted(run, observed.pods, self._list_neighbours(run)):
@@ -189,7 +174,7 @@ class RunController:
             if decided["message"] != run.recorded.message:
                 self._events.post(run, KubernetesEvent(type="Warning", reason=reason, message=message))
         self._workers.watch(key, actions.poll)
-        return lambda: self._report(key, run, version, actions, decided, refusal)
+        return await self._report(key, run, version, actions, decided, refusal)
 
     def _list_neighbours(self, run: RunObject) -> Iterator[RunObject]:
         """Yield the other runs of the namespace."""
@@ -456,10 +441,6 @@ class RunController:
                     self._wake((other.namespace, other.name))
         self._written[key] = (str(answer.get("metadata", {}).get("resourceVersion", "")), status)
         return True
-
-
-async def _do_nothing() -> None:
-    """Report nothing, for a run that has been deleted."""
 
 
 async def _gather_all(*parts: Awaitable[None]) -> None:

@@ -2,7 +2,6 @@
 
 A key that is added while it is being processed is processed again afterwards. Urgent keys (a lost pod) come before
 watch events, and routine keys (polls, resyncs) come last, so that a busy operator still replaces a pod at once.
-`DeferredWork` waits for urgent keys too.
 
 A failed key is retried with exponential back-off; `add_after` is for deadlines. The queue belongs to one event loop.
 """
@@ -13,7 +12,6 @@ import asyncio
 import enum
 import logging
 import random
-from collections import deque
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Final, Generic, TypeVar
 
@@ -23,10 +21,8 @@ log = logging.getLogger(__name__)
 
 K = TypeVar("K", bound=Hashable)
 
-DeferredWork = Callable[[], Awaitable[float | None]]
-"""The second part of a key's work, which can wait while there are urgent keys. Returns a requeue delay or None."""
-Handler = Callable[[K], Awaitable[float | DeferredWork | None]]
-"""Processes a key. Returns a requeue delay in seconds, None for no requeue, or deferred work."""
+Handler = Callable[[K], Awaitable[float | None]]
+"""Processes a key. Returns a requeue delay in seconds, or None for no requeue."""
 
 FIRST_BACK_OFF_SECONDS: Final = 0.25
 MAX_BACK_OFF_SECONDS: Final = 60.0
@@ -38,9 +34,8 @@ FAIR_TURN: Final = 8
 
 class _Urgency(enum.IntEnum):
     URGENT = 0
-    DEFERRED = 1
-    EVENT = 2
-    ROUTINE = 3
+    EVENT = 1
+    ROUTINE = 2
 
 
 class WorkQueue(Generic[K]):
@@ -64,18 +59,16 @@ class WorkQueue(Generic[K]):
         """Pending keys with their time of addition and urgency, including keys that are still being processed."""
         self._busy: set[K] = set()
         """Keys that are being processed."""
-        self._deferred: dict[K, tuple[float, DeferredWork]] = {}
-        """Keys with deferred work, and the time at which it was deferred. They are both busy and ready."""
         self._due: dict[K, asyncio.TimerHandle] = {}
         """Delayed keys and their timers."""
         self._failures: dict[K, int] = {}
         self._logged: dict[K, str] = {}
         """The last expected error of each failing key; it is logged once, however often it repeats."""
-        self._wakeups: deque[asyncio.Future[None]] = deque()
+        self._wakeup = asyncio.Event()
 
     def __len__(self) -> int:
         """Return the number of keys waiting for a worker, not counting delayed ones."""
-        return len(self._added.keys() | self._deferred.keys())
+        return len(self._added)
 
     def add(self, key: K) -> None:
         """Add a key. If it is being processed, it is processed again afterwards."""
@@ -98,16 +91,11 @@ class WorkQueue(Generic[K]):
             return
         self._added[key] = since, urgency
         if key in self._busy:
-            if urgency is _Urgency.URGENT and key in self._ready[_Urgency.DEFERRED]:
-                # The run has lost another pod, so its deferred work now blocks urgent work.
-                del self._ready[_Urgency.DEFERRED][key]
-                self._ready[_Urgency.URGENT][key] = None
-                self._wake()
             return
         if known is not None:
             del self._ready[known][key]
         self._ready[urgency][key] = None
-        self._wake()
+        self._wakeup.set()
 
     def add_after(self, key: K, seconds: float) -> None:
         """Add a key after a delay, unless it is already due earlier."""
@@ -143,18 +131,12 @@ class WorkQueue(Generic[K]):
         one.
         """
         while not any(self._ready.values()):
-            wakeup: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._wakeups.append(wakeup)
-            try:
-                await wakeup
-            except asyncio.CancelledError:
-                self._wake()  # pass on a wake-up meant for this task
-                raise
+            self._wakeup.clear()
+            await self._wakeup.wait()
         key = self._next()
-        if key not in self._deferred:
-            self._waited(asyncio.get_running_loop().time() - self._added.pop(key)[0])
-            self._drop_delay(key)
-            self._busy.add(key)
+        self._waited(asyncio.get_running_loop().time() - self._added.pop(key)[0])
+        self._drop_delay(key)
+        self._busy.add(key)
         return key
 
     def done(self, key: K) -> None:
@@ -162,7 +144,7 @@ class WorkQueue(Generic[K]):
         self._busy.discard(key)
         if key in self._added:
             self._ready[self._added[key][1]][key] = None
-            self._wake()
+            self._wakeup.set()
 
     async def work(self, handle: Handler[K], *, workers: int) -> None:
         """Pass keys to `handle` on `workers` concurrent tasks, until cancelled.
@@ -176,15 +158,11 @@ class WorkQueue(Generic[K]):
     async def _worker(self, handle: Handler[K]) -> None:
         while True:
             key = await self.get()
-            deferred: DeferredWork | None = None
             try:
-                outcome = await self._run_part(key, handle)
-                if callable(outcome):
-                    deferred = outcome
-                else:
-                    self.forget(key)
-                    if outcome is not None:
-                        self.add_after(key, outcome)
+                delay = await handle(key)
+                self.forget(key)
+                if delay is not None:
+                    self.add_after(key, delay)
             except GalaError as error:  # expected, such as a quota's refusal: a traceback would add nothing
                 seconds = self.retry(key)
                 if self._logged.get(key) != str(error):
@@ -193,40 +171,11 @@ class WorkQueue(Generic[K]):
             except Exception:
                 log.exception("%s failed, retrying within %.1f s", key, self.retry(key))
             finally:
-                if deferred is not None:
-                    self._defer(key, deferred)
-                else:
-                    self.done(key)
-
-    async def _run_part(self, key: K, handle: Handler[K]) -> float | DeferredWork | None:
-        """Run the key's deferred work if it has any, else its handler. Return deferred work that has to wait."""
-        if key in self._deferred:
-            return await self._deferred.pop(key)[1]()
-        outcome = await handle(key)
-        must_wait = self._ready[_Urgency.URGENT] or self._deferred
-        return await outcome() if callable(outcome) and not must_wait else outcome
-
-    def _defer(self, key: K, deferred: DeferredWork) -> None:
-        self._deferred[key] = asyncio.get_running_loop().time(), deferred
-        again = self._added.get(key)
-        is_urgent = again is not None and again[1] is _Urgency.URGENT
-        self._ready[_Urgency.URGENT if is_urgent else _Urgency.DEFERRED][key] = None
-        self._wake()
+                self.done(key)
 
     def _next(self) -> K:
         self._turns += 1
-        heads = [(urgency, next(iter(keys))) for urgency, keys in self._ready.items() if keys]
-        urgency, key = min(heads, key=self._since) if self._turns % FAIR_TURN == 0 else heads[0]
-        del self._ready[urgency][key]
+        heads = [next(iter(keys)) for keys in self._ready.values() if keys]
+        key = min(heads, key=self._added.__getitem__) if self._turns % FAIR_TURN == 0 else heads[0]
+        del self._ready[self._added[key][1]][key]
         return key
-
-    def _since(self, candidate: tuple[_Urgency, K]) -> float:
-        key = candidate[1]
-        return (self._deferred.get(key) or self._added[key])[0]
-
-    def _wake(self) -> None:
-        while self._wakeups:
-            wakeup = self._wakeups.popleft()
-            if not wakeup.done():
-                wakeup.set_result(None)
-                return

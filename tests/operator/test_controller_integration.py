@@ -45,12 +45,7 @@ class LiveController:
     def reconcile_once(self) -> list[tuple[str, str, str]]:
         """Reconcile once, and return the requests that were awaited."""
         before = len(self.cluster.calls)
-
-        async def reconcile_once() -> None:
-            tell = await self.controller.reconcile(KEY)
-            await tell()
-
-        asyncio.run(reconcile_once())
+        asyncio.run(self.controller.reconcile(KEY))
         return self.cluster.calls[before:]
 
     def runs(self, rank: int) -> None:
@@ -105,14 +100,8 @@ def test_a_lost_pod_is_replaced_before_the_status_is_written() -> None:
     live.start()
     live.cache.remove("Pod", live.cluster.objects.pop(("Pod", "lab", "pong-1")))
     before = len(live.cluster.calls)
-
-    async def reconcile_once() -> None:
-        tell = await live.controller.reconcile(KEY)
-        assert live.cluster.calls[before:] == [("create", "Pod", "pong-1")]
-        await tell()
-
-    asyncio.run(reconcile_once())
-    assert live.cluster.calls[before + 1 :] == [("patch", "GalaRun/status", "pong")]
+    asyncio.run(live.controller.reconcile(KEY))
+    assert live.cluster.calls[before:] == [("create", "Pod", "pong-1"), ("patch", "GalaRun/status", "pong")]
     asyncio.run(live.events.flush(1.0))
     event_reasons = [raw["reason"] for (kind, _, _), raw in live.cluster.objects.items() if kind == "Event"]
     assert event_reasons.count("LearnerReplaced") == 1

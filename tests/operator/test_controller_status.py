@@ -1,6 +1,5 @@
 """Status writes: only changes, only to the right version of the run, and before its Events."""
 
-import asyncio
 from collections.abc import Mapping
 from typing import Any
 
@@ -9,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from api_objects import merged, run_raw
-from controller_harness import KEY, STATUS, ControllerHarness
+from controller_harness import STATUS, ControllerHarness
 from gala_operator.actions import Actions, KubernetesEvent
 from gala_operator.controller import CONFLICT_REQUEUE_SECONDS
 from gala_operator.kube.client import ApiError
@@ -95,15 +94,11 @@ def test_a_status_decided_for_an_old_version_is_not_written_to_the_new_one(chang
     event = KubernetesEvent(type="Warning", reason="Failed", message="left out")
     world = ControllerHarness(lambda run, observed: Actions(status={"state": "Failed"}, events=(event,)))
     world.see(run_raw())
+    if change == "replaced":  # the cache has not seen either change
+        del world.cluster.objects["GalaRun", "lab", "pong"]
+    world.cluster.put(run_raw(uid="its-successor") if change == "replaced" else run_raw(spec={"learners": 3}))
 
-    async def scenario() -> float | None:
-        tell = await world.controller.reconcile(KEY)
-        if change == "replaced":
-            del world.cluster.objects["GalaRun", "lab", "pong"]
-        world.cluster.put(run_raw(uid="its-successor") if change == "replaced" else run_raw(spec={"learners": 3}))
-        return await tell()
-
-    assert asyncio.run(scenario()) == CONFLICT_REQUEUE_SECONDS, "should the change's own event be lost"
+    assert world.reconcile() == CONFLICT_REQUEUE_SECONDS, "should the change's own event be lost"
     assert "status" not in world.cluster.objects["GalaRun", "lab", "pong"]
     assert not [raw for raw in world.cluster.objects.values() if raw["kind"] == "Event"]
     world.see(world.cluster.objects["GalaRun", "lab", "pong"])

@@ -63,12 +63,11 @@ class ControllerHarness:
         self.cache.put(raw["kind"], self.cluster.put(raw))
 
     def reconcile(self) -> float | None:
-        """Reconcile once, including the deferred status write and the Events."""
+        """Reconcile once, including the Events."""
 
         async def reconcile() -> float | None:
             try:
-                tell = await self.controller.reconcile(self.key)
-                return await tell()
+                return await self.controller.reconcile(self.key)
             finally:
                 await self.events.flush(1.0)
 
