@@ -30,6 +30,7 @@ sys.path.extend(str(Path(__file__).parents[1] / folder) for folder in ("sac", "s
 from ppo_contenders import print_result
 from sac_rivals import RIVALS, TUNED_SBX
 
+from control.scenarios import Env, play
 from control.table import (
     COMPARED,
     CONTENDERS,
@@ -41,7 +42,7 @@ from control.table import (
     format_table,
     read_rows,
 )
-from control.tasks import TASKS, Env, Training, make_controller, play
+from control.tasks import TASKS, Training, make_controller
 from control.tuning import measure_tuning
 
 CHECKS: Final = (0.1, 0.25, 0.5, 0.75)
@@ -67,7 +68,7 @@ class Checks:
 
     def on_update(self, learner: Any) -> None:
         self.result["failures"], checks = sum(learner.get_attr("failures")), self.result["checks"]
-        if len(checks) < len(CHECKS) and learner.progress >= CHECKS[len(checks)]:
+        if self._episodes and len(checks) < len(CHECKS) and learner.progress >= CHECKS[len(checks)]:
             model = learner.snapshot()
             if controller := getattr(model, "corrected", None):
                 model = CorrectedPredictor(model, controller, self.env)
@@ -110,7 +111,8 @@ def measure_sbx(task: str, env: Env, seed: int, steps: int, *, normalises: bool)
 
         for share in CHECKS:
             model.learn(round(share * steps) - model.num_timesteps, reset_num_timesteps=False)
-            checks.append((model.num_timesteps, play(env, predict, TASKS[task].check_episodes)))
+            if episodes := TASKS[task].check_episodes:
+                checks.append((model.num_timesteps, play(env, predict, episodes)))
         model.learn(steps - model.num_timesteps, reset_num_timesteps=False)
         return {"returns": play(env, predict, TASKS[task].episodes), "checks": checks, "failures": training.failures}
 

@@ -27,8 +27,9 @@ from ppo_contenders import SETTLING_SECONDS, print_result
 from sac_rivals import TUNED_SBX
 
 from control.measure import describe_environment
+from control.scenarios import Step
 from control.table import CORRECTING, SBX, SCRATCH
-from control.tasks import Step, Training
+from control.tasks import Training
 
 ROWS: Final = BENCHMARKS / "results/control/race.jsonl"
 TASK: Final = "highway"

@@ -1,6 +1,6 @@
-"""Eight public simulators, each with a conventional controller, and the episodes on which every contender is scored.
+"""Eleven public simulators, each with a conventional controller, and the sizes of their runs.
 
-An episode of any task terminates only by a failure. Each simulator's package is imported when it is created.
+Each simulator's package is imported when it is created.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 import importlib
 import sys
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, SupportsFloat
+from typing import Any, Final, NamedTuple
 from unittest.mock import MagicMock
 
 import gymnasium as gym
@@ -17,14 +17,9 @@ from gymnasium.spaces import Box
 from gymnasium.wrappers import FlattenObservation, TimeLimit
 
 from control.cessna import Cessna, CessnaAutopilot
+from control.held_out import InventoryBaseStock, Lander, LanderHeuristic, Microgrid, MicrogridRules, make_inventory
+from control.scenarios import FIRST_TRAINING_SCENARIO, Env, Predict, Step, has_failed
 from control.wake import Wake, WakeTable
-
-Env = gym.Env[Any, Any]
-Step = tuple[Any, SupportsFloat, bool, bool, dict[str, Any]]
-Predict = Callable[[Any, Any], tuple[Any, Any]]
-"""Maps an observation and a state, which is None at the start of an episode, to the action and the next state."""
-FIRST_TRAINING_SCENARIO: Final = 1_000_000
-"""A scenario is the seed of a reset. Those below this one are reserved for scores."""
 
 
 def make_grid() -> Env:
@@ -276,7 +271,7 @@ class Task(NamedTuple):
     steps: int
     """The steps of a training."""
     check_episodes: int
-    """The episodes of each check during a training: the first of those of the final score."""
+    """The episodes of each check during a training: the first of those of the final score. 0 makes no checks."""
     episodes: int
     """The episodes of the final score."""
     gains: int = 0
@@ -284,14 +279,17 @@ class Task(NamedTuple):
 
 
 TASKS: Final = {
-    "grid": Task(make_grid, GridMpc, 4000, 2, 4),
+    "grid": Task(make_grid, GridMpc, 4000, 0, 4),
     "motor": Task(make_motor, MotorPi, 10_000, 3, 10, gains=4),
     "reactor": Task(Reactor, ReactorNmpc, 10_000, 3, 10),
     "arm": Task(make_arm, ArmProportional, 10_000, 5, 20, gains=3),
     "quadrotor": Task(lambda: TimeLimit(Quadrotor(), 150), QuadrotorSe3, 10_000, 3, 10, gains=5),
-    "highway": Task(make_highway, HighwayIdm, 1200, 2, 5),
+    "highway": Task(make_highway, HighwayIdm, 1200, 0, 5),
     "cessna": Task(Cessna, CessnaAutopilot, 8000, 3, 40, gains=8),
     "wake": Task(Wake, WakeTable, 6000, 5, 40, gains=4),
+    "lander": Task(Lander, LanderHeuristic, 5000, 5, 50, gains=6),
+    "inventory": Task(make_inventory, InventoryBaseStock, 5000, 5, 30, gains=3),
+    "microgrid": Task(Microgrid, MicrogridRules, 5000, 5, 30),
 }
 
 
@@ -310,24 +308,8 @@ class Training(gym.Wrapper[Any, Any, Any, Any]):
 
     def step(self, action: Any) -> Step:
         result = super().step(action)
-        self.failures += bool(result[2])
+        self.failures += has_failed(result)
         return result
-
-
-def play(env: Env, predict: Predict, episodes: int) -> list[float]:
-    """Return the returns of the scenarios 0 to `episodes` - 1."""
-    return [round(play_episode(env, predict, scenario)[0], 4) for scenario in range(episodes)]
-
-
-def play_episode(env: Env, predict: Predict, scenario: int) -> tuple[float, bool]:
-    """Return the return of a scenario, and whether it has ended in a failure."""
-    observation, state, total = env.reset(seed=scenario)[0], None, 0.0
-    while True:
-        action, state = predict(observation, state)
-        observation, reward, terminated, truncated, _ = env.step(action)
-        total += float(reward)
-        if terminated or truncated:
-            return total, bool(terminated)
 
 
 def make_controller(task: str, env: Any, *factors: Any) -> Predict:

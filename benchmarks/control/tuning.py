@@ -8,7 +8,8 @@ from typing import Any, Final
 import numpy as np
 from gymnasium.wrappers import RecordEpisodeStatistics
 
-from control.tasks import FIRST_TRAINING_SCENARIO, TASKS, Env, make_controller, play, play_episode
+from control.scenarios import FIRST_TRAINING_SCENARIO, Env, play, play_episode
+from control.tasks import TASKS, make_controller
 
 FIRST_SPREAD: Final = 0.3
 """Of the logarithms of the factors on the gains, which begin at 1."""

@@ -90,4 +90,4 @@ def test_a_training_counts_its_failures_and_never_sees_a_scored_scenario(load, m
     assert seen[0] == seen[3]
     assert len(set(seen)) == 3
     assert min(seen) >= tasks.FIRST_TRAINING_SCENARIO
-    assert tasks.play(Trap(), lambda observation, state: ([0], None), 3) == [0, 1, 2]
+    assert load("scenarios").play(Trap(), lambda observation, state: ([0], None), 3) == [0, 1, 2]
