@@ -1,1 +1,1 @@
-"""GALA-SAC against conventional controllers on six public simulators; see benchmarks/results/control.md."""
+"""GALA-MB and GALA-SAC against the controllers of public simulators; see benchmarks/results/control.md."""

@@ -39,7 +39,7 @@ from control.table import (
     NORMALISED_SBX,
     ROWS,
     TUNED,
-    format_table,
+    print_tables,
     read_rows,
 )
 from control.tasks import TASKS, Training, make_controller
@@ -51,9 +51,10 @@ CHECKS: Final = (0.1, 0.25, 0.5, 0.75)
 
 def describe_environment(task: str, *, correction: bool) -> dict[str, Any]:
     """Return GALA's `spec.environment`. A run from scratch needs no controller, since `play` scores that."""
-    controller = {"id": f"control.tasks:{TASKS[task].controller.__name__}", "correction": True}
     environment = {"id": "control.tasks:Training", "kwargs": {"task": task}, "simulators": 1}
-    return environment | ({"controller": controller} if correction else {})
+    if correction:
+        environment["controller"] = {"id": f"control.tasks:{TASKS[task].controller.__name__}", "correction": True}
+    return environment
 
 
 class Checks:
@@ -151,7 +152,7 @@ def main() -> None:
     parser.add_argument("--set", action="append", default=[], metavar="PATH=VALUE", help="as for gala run")
     options, commit = parser.parse_args(), name_commit()
     for seed, task, contender in itertools.product(options.seeds, options.tasks, (CONTROLLER, *options.contenders)):
-        if contender == TUNED and not TASKS[task].gains:
+        if (contender == TUNED and not TASKS[task].gains) or (contender in COMPARED and not TASKS[task].controller):
             continue
         run: dict[str, Any] = {"task": task, "contender": contender}
         if contender != CONTROLLER:
@@ -159,7 +160,7 @@ def main() -> None:
             run |= {"seed": seed, "steps": options.steps or TASKS[task].steps, "settings": settings}
         if not any(run.items() <= row.items() for row in read_rows(options.rows)):
             print_result(run | measure(**run) | {"commit": commit}, options.rows)
-    print(format_table(read_rows(options.rows)))
+    print_tables(options.rows)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Print the table of benchmarks/results/control.md.
+"""Print the tables of benchmarks/results/control.md.
 
 PYTHONPATH=benchmarks python -m control.table [FILE]
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import json
+from collections.abc import Sequence
 from pathlib import Path
 from statistics import fmean
 from typing import Any, Final
@@ -33,9 +34,11 @@ GALA_RUNS: Final = {
 COMPARED: Final = (CONTROLLER, TUNED, CORRECTING, MODEL_CORRECTING)
 """The contenders that start from the controller, which are measured unless others are named."""
 CONTENDERS: Final = (*COMPARED, SCRATCH, MODEL_SCRATCH, SBX, NORMALISED_SBX)
+HELD_OUT: Final = ("lander", "inventory", "microgrid")
+"""The tasks on which no default was chosen."""
 HEADER: Final = (
-    *("task", "contender", "steps", "final score", "its seeds"),
-    *("against the controller", "steps to reach it", "to within 5 %", "failures in training", "CPU seconds"),
+    *("task", "contender", "steps", "score", "gain", "verdict", "gain of each seed, %"),
+    *("gain at the checks, %", "failures in training", "CPU seconds"),
 )
 
 Row = dict[str, Any]
@@ -62,60 +65,81 @@ def compute_margin(runs: list[Row], controller: list[float]) -> float:
     return float(np.linalg.norm([stats.t.ppf(0.975, len(each) - 1) * stats.sem(each) for each in means]))
 
 
-def find_crossing(run: Row, controller: list[float], tolerance: float = 0.0) -> int | None:
-    """Return the steps of the first check from which on every lead is at least -`tolerance`, if there is one.
-
-    The final score is the last check. A lead must last, since an untrained correction ties with its controller.
-    """
-    crossing = None
-    for steps, returns in reversed([*run["checks"], (run["steps"], run["returns"])]):
-        if compute_lead(returns, controller) < -tolerance:
-            break
-        crossing = steps
-    return crossing
-
-
 def format_score(score: float) -> str:
     """Return a score with three significant digits, or all those before the point."""
     return f"{score:,.0f}" if abs(score) >= 99.95 else f"{score:#.3g}"
 
 
 def summarise(runs: list[Row], controller: list[float]) -> list[str]:
-    """Return the cells of one contender's seeds, from `final score` on."""
-    scores = [fmean(run["returns"]) for run in runs]
-    crossings = [[find_crossing(run, controller, tolerance) for run in runs] for tolerance in (0.0, 0.05)]
+    """Return the cells of one contender's seeds, from `score` on."""
+    leads, margin = [compute_lead(run["returns"], controller) for run in runs], compute_margin(runs, controller)
+    checks = zip(*(run["checks"] for run in runs), strict=False)
+    earlier = [fmean(compute_lead(returns, controller) for _, returns in check) for check in checks]
     return [
-        format_score(fmean(scores)),
-        "; ".join(map(format_score, scores)),
-        f"{100 * fmean(compute_lead(run['returns'], controller) for run in runs):+,.1f}"
-        f" ± {100 * compute_margin(runs, controller):,.1f} %",
-        *("; ".join("miss" if steps is None else f"{steps:,}" for steps in each) for each in crossings),
+        format_score(fmean(fmean(run["returns"]) for run in runs)),
+        f"{100 * fmean(leads):+,.1f} ± {100 * margin:,.1f} %",
+        "better" if fmean(leads) > margin else "worse" if fmean(leads) < -margin else "undecided",
+        *("; ".join(f"{100 * lead:+,.1f}" for lead in each) for each in (leads, earlier)),
         "; ".join(f"{run['failures']:,}" for run in runs),
         f"{fmean(run['cpu_seconds'] for run in runs):,.0f}",
     ]
 
 
+def group_runs(rows: list[Row]) -> dict[tuple[str, int], list[Row]]:
+    """Return the seeds of each name and number of steps. A name is a contender with its settings."""
+    groups: dict[tuple[str, int], list[Row]] = {}
+    trainings = [row for row in rows if row["contender"] != CONTROLLER]
+    for row in sorted(trainings, key=lambda row: (CONTENDERS.index(row["contender"]), row["settings"], row["seed"])):
+        name = ", ".join([row["contender"], *(each.removeprefix("spec.hyperparameters.") for each in row["settings"])])
+        groups.setdefault((name, row["steps"]), []).append(row)
+    return groups
+
+
+def get_controllers(rows: list[Row]) -> dict[str, list[float]]:
+    """Return the returns of each task's controller."""
+    return {row["task"]: row["returns"] for row in rows if row["contender"] == CONTROLLER}
+
+
+def format_markdown(header: Sequence[str], lines: list[list[str]]) -> str:
+    """Return a Markdown table."""
+    return "\n".join(f"| {' | '.join(line)} |" for line in (header, ["---"] * len(header), *lines))
+
+
 def format_table(rows: list[Row]) -> str:
-    """Return a Markdown table with a line for each task and contender. Other steps or settings get their own line."""
-    lines = [list(HEADER), ["---"] * len(HEADER)]
-    for task, controller in {row["task"]: row["returns"] for row in rows if row["contender"] == CONTROLLER}.items():
-        lines.append([f"**{task}**", CONTROLLER, "", format_score(fmean(controller)), *[""] * 6])
-        groups: dict[tuple[int, int, tuple[str, ...]], list[Row]] = {}
-        for row in rows:
-            if row["task"] == task and row["contender"] != CONTROLLER:
-                key = CONTENDERS.index(row["contender"]), row["steps"], tuple(row["settings"])
-                groups.setdefault(key, []).append(row)
-        for (index, steps, settings), runs in sorted(groups.items()):
-            cells = summarise(sorted(runs, key=lambda run: run["seed"]), controller)
-            lines.append(["", ", ".join([CONTENDERS[index], *settings]), f"{steps:,}", *cells])
-    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+    """Return the table of the contenders that start from the controller. Other steps or settings get their own line."""
+    lines = []
+    for task, controller in get_controllers(rows).items():
+        title = f"**{task}**, held out" if task in HELD_OUT else f"**{task}**"
+        lines.append([title, CONTROLLER, "", format_score(fmean(controller)), *[""] * 6])
+        groups = group_runs([row for row in rows if row["task"] == task and row["contender"] in COMPARED])
+        lines += [["", name, f"{steps:,}", *summarise(runs, controller)] for (name, steps), runs in groups.items()]
+    return format_markdown(HEADER, lines)
+
+
+def format_scratch(rows: list[Row]) -> str:
+    """Return the table of the runs from scratch: a line for each task, and a column with each contender's seeds."""
+    controllers, trainings = get_controllers(rows), [row for row in rows if row["contender"] not in COMPARED]
+    names, lines = list(dict.fromkeys(name for name, _ in group_runs(trainings))), []
+    for task, steps in dict.fromkeys((row["task"], row["steps"]) for row in trainings):
+        groups = group_runs([row for row in trainings if row["task"] == task])
+        cells = ("; ".join(format_score(fmean(run["returns"])) for run in groups.get((it, steps), [])) for it in names)
+        lines.append(
+            [task, f"{steps:,}", format_score(fmean(controllers[task])) if task in controllers else "", *cells]
+        )
+    return format_markdown(["task", "steps", CONTROLLER, *names], lines)
+
+
+def print_tables(file: Path) -> None:
+    """Print both tables of a file of rows."""
+    rows = read_rows(file)
+    print(format_table(rows), format_scratch(rows), sep="\n\n")
 
 
 def main() -> None:
-    """Print the table."""
+    """Print the tables."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("rows", type=Path, nargs="?", default=ROWS)
-    print(format_table(read_rows(parser.parse_args().rows)))
+    print_tables(parser.parse_args().rows)
 
 
 if __name__ == "__main__":

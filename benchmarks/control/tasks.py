@@ -1,4 +1,4 @@
-"""Eleven public simulators, each with a conventional controller, and the sizes of their runs.
+"""Eleven public simulators with a conventional controller each, two without one, and the sizes of their runs.
 
 Each simulator's package is imported when it is created.
 """
@@ -267,7 +267,8 @@ class Task(NamedTuple):
     """A simulator, its controller, and the sizes of a run."""
 
     make: Callable[[], Env]
-    controller: Callable[..., Any]
+    controller: Any
+    """Its class, or None if the task is only learned from scratch."""
     steps: int
     """The steps of a training."""
     check_episodes: int
@@ -290,6 +291,8 @@ TASKS: Final = {
     "lander": Task(Lander, LanderHeuristic, 5000, 5, 50, gains=6),
     "inventory": Task(make_inventory, InventoryBaseStock, 5000, 5, 30, gains=3),
     "microgrid": Task(Microgrid, MicrogridRules, 5000, 5, 30),
+    "halfcheetah": Task(lambda: gym.make("HalfCheetah-v5"), None, 10_000, 0, 5),
+    "hopper": Task(lambda: gym.make("Hopper-v5"), None, 10_000, 0, 10),
 }
 
 

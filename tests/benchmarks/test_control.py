@@ -7,6 +7,8 @@ import gymnasium as gym
 import numpy as np
 import pytest
 
+MB = "GALA-MB on the controller"
+
 
 @pytest.fixture
 def load(monkeypatch):
@@ -15,47 +17,49 @@ def load(monkeypatch):
 
 
 def make_run(seed=1, returns=(-100, -100), checks=(), **others):
-    run = {"task": "grid", "contender": "SBX", "seed": seed, "steps": 4000, "settings": [], "failures": 0}
+    run = {"task": "grid", "contender": MB, "seed": seed, "steps": 4000, "settings": [], "failures": 0}
     return run | {"returns": returns, "checks": checks, "cpu_seconds": 10 * seed} | others
 
 
-@pytest.mark.parametrize(
-    ("checks", "returns", "steps"),
-    [
-        ([(400, [-11]), (1000, [-10]), (2000, [-9])], [-50, -50], 1000),
-        ([(400, [-10]), (1000, [-11]), (2000, [-9])], [-50, -50], 2000),
-        ([(400, [-20])], [-20, -79], 4000),  # -20 is above the controller's mean, but below it in that episode
-        ([(400, [-10])], [-9, -92], None),
-    ],
-)
-def test_the_controller_is_reached_once_no_check_is_worse_on_its_own_episodes(load, checks, returns, steps):
-    assert load("table").find_crossing(make_run(returns=returns, checks=checks), [-10, -90]) == steps
-
-
-def test_the_results_page_has_the_table_of_all_runs(load):
+def test_the_results_page_has_the_tables_of_all_runs(load):
     table = load("table")
-    page = (table.ROWS.parents[1] / "control.md").read_text()
-    assert table.format_table(table.read_rows(table.ROWS)) in page, "paste the output of python -m control.table"
+    page, rows = (table.ROWS.parents[1] / "control.md").read_text(), table.read_rows(table.ROWS)
+    assert table.format_table(rows) in page, "paste the output of python -m control.table"
+    assert table.format_scratch(rows) in page, "paste the output of python -m control.table"
 
 
-def test_the_table_averages_the_seeds_and_keeps_other_settings_and_tasks_apart(load):
+def test_the_tables_average_the_seeds_and_keep_other_settings_and_tasks_apart(load):
     rows = [
-        make_run(2, [-60, -80], [(1000, [-50])], failures=1200),
-        make_run(1, [-100, -120], failures=3),
-        make_run(1, [-1500, -1500], contender="GALA-SAC", settings=["spec.x=1"]),
-        make_run(1, [-104, -104], contender="GALA-SAC"),
-        make_run(1, [3, 3], task="arm", steps=100),
+        make_run(2, [-60, -80], [(1000, [-45])], failures=1200),
+        make_run(1, [-100, -120], [(1000, [-99])], failures=3),  # a check is compared on its own episodes
+        make_run(1, [-1490, -1510], settings=["spec.hyperparameters.x=1"]),
+        make_run(1, [5, 5], task="lander", steps=100),
+        make_run(2, [-104, -104], contender="SBX"),
+        make_run(1, [-204, -204], contender="SBX"),
+        make_run(1, [7, 9], task="hopper", contender="GALA-MB"),
         {"task": "grid", "contender": "controller", "returns": [-90, -110]},
-        {"task": "arm", "contender": "controller", "returns": [4, 4]},
+        {"task": "lander", "contender": "controller", "returns": [4, 4]},
     ]
     assert load("table").format_table(rows).splitlines()[2:] == [
         "| **grid** | controller |  | -100 |  |  |  |  |  |  |",
-        "|  | GALA-SAC | 4,000 | -104 | -104 | -4.0 ± 127.1 % | miss | 4,000 | 0 | 10 |",
-        "|  | GALA-SAC, spec.x=1 | 4,000 | -1,500 | -1,500 | -1,400.0 ± 127.1 % | miss | miss | 0 | 10 |",
-        "|  | SBX | 4,000 | -90.0 | -110; -70.0 | +10.0 ± 254.1 % | miss; 1,000 | miss; 1,000 | 3; 1,200 | 15 |",
-        "| **arm** | controller |  | 4.00 |  |  |  |  |  |  |",
-        "|  | SBX | 100 | 3.00 | 3.00 | -25.0 ± 0.0 % | miss | miss | 0 | 10 |",
+        f"|  | {MB} | 4,000 | -90.0 | +10.0 ± 254.1 % | undecided | -10.0; +30.0 | +20.0 | 3; 1,200 | 15 |",
+        f"|  | {MB}, x=1 | 4,000 | -1,500 | -1,400.0 ± 0.0 % | worse | -1,400.0 |  | 0 | 10 |",
+        "| **lander**, held out | controller |  | 4.00 |  |  |  |  |  |  |",
+        f"|  | {MB} | 100 | 5.00 | +25.0 ± 0.0 % | better | +25.0 |  | 0 | 10 |",
     ]
+    assert load("table").format_scratch(rows).splitlines() == [
+        "| task | steps | controller | GALA-MB | SBX |",
+        "| --- | --- | --- | --- | --- |",
+        "| grid | 4,000 | -100 |  | -204; -104 |",
+        "| hopper | 4,000 |  | 8.00 |  |",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("terminated", "info", "failed"), [(True, {}, True), (True, {"is_success": True}, False), (False, {}, False)]
+)
+def test_a_termination_is_a_failure_unless_it_is_a_success(load, terminated, info, failed):
+    assert load("scenarios").has_failed((None, 0.0, terminated, True, info)) is failed
 
 
 def test_the_race_needs_a_whole_window_of_episodes_at_the_goal(load):

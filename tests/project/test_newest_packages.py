@@ -38,12 +38,13 @@ for name in ("lander", "mujoco", "multi-agent", "self-play", "traffic"):
     check_environment(load(f"examples/{name}.yaml").spec.environment)
 """
 CONTROLLERS = """
-from control.table import CONTROLLER, ROWS, read_rows
-from control.tasks import TASKS, make_controller, play
-recorded = {row["task"]: row["returns"][0] for row in read_rows(ROWS) if row["contender"] == CONTROLLER}
-for name, task in TASKS.items():
-    (score,) = play(env := task.make(), make_controller(name, env), 1)
-    assert abs(score / recorded[name] - 1) < 0.05, (name, score)
+from control.scenarios import play
+from control.table import ROWS, get_controllers, read_rows
+from control.tasks import TASKS, make_controller
+recorded = get_controllers(read_rows(ROWS))
+for name in (name for name, task in TASKS.items() if task.controller):
+    (score,) = play(env := TASKS[name].make(), make_controller(name, env), 1)
+    assert abs(score / recorded[name][0] - 1) < 0.05, (name, score)
 """
 
 
