@@ -4,8 +4,7 @@
         [--release NAME]
 
 One evaluator plays the same greedy episodes with every model, whenever its steps have grown by a tenth. A run ends at
-the goal or at its cap. Each run appends a line of JSON to the file, and runs that it has already are skipped. To
-measure an earlier release, copy this file into its checkout. Requires
+the goal or at its cap. Each run appends a line of JSON to the file, and runs that it has already are skipped. Requires
 `pip install -e '.[benchmark]' sb3-contrib popgym`.
 """
 

@@ -22,7 +22,7 @@ import paper_minatar as minatar
 import paper_pong as pong
 from matplotlib.figure import Figure
 from paper_runs import RESULTS, ROOT, Row, read_rows, select
-from pong_tables import CONTENDERS, format_estimate, format_median, format_table
+from pong_tables import CONTENDERS, format_estimate, format_median, format_table, format_word
 from pong_verdicts import Measurement, Verdict, compare, judge_above, judge_below, subtract_shares
 
 from gala.studies.analysis.statistics import estimate_proportion
@@ -37,7 +37,7 @@ def select_pong(rows: Sequence[Row], contender: str) -> list[Row]:
 
 
 def judge_pong(rows: Sequence[Row]) -> Iterator[Verdict]:
-    """Yield the verdicts on the costs to the threshold."""
+    """Yield the verdicts on the costs to the threshold. The step at which blind runs stop was chosen afterwards."""
 
     def measure_cost(contender: str, field: str) -> list[Measurement]:
         runs = select_pong(rows, contender)
@@ -46,7 +46,8 @@ def judge_pong(rows: Sequence[Row]) -> Iterator[Verdict]:
     for field, cost in (("steps", "fewer steps"), ("cpu_seconds", "less CPU time")):
         one, other = measure_cost("paper", field), measure_cost("a2c", field)
         estimate, runs = compare(one, other, operator.truediv), min(len(one), len(other))
-        yield judge_below(f"The paper's rule needs {cost} than A2C", "paper", estimate, runs, 1)
+        verdict = judge_below(f"The paper's rule needs {cost} than A2C", "paper", estimate, runs, 1)
+        yield verdict._replace(is_exploratory=True)
 
 
 def list_counted_outcomes(rows: Sequence[Row], game: str, contender: str, size: int) -> list[bool]:
@@ -156,7 +157,7 @@ def summarise(pong_rows: Sequence[Row], minatar_rows: Sequence[Row]) -> Iterator
     for game in minatar.GAMES:
         if large := minatar.fix_large_size(minatar_rows, game):
             verdicts += [(game, each) for each in itertools.islice(judge_minatar(minatar_rows, game, large), 4)]
-    body = [[format_title(game), each.claim, format_estimate(each)] for game, each in verdicts]
+    body = [[format_title(game), each.claim, format_word(each)] for game, each in verdicts]
     yield format_table(["game", "claim", "verdict"], body)
 
 

@@ -1,4 +1,4 @@
-# The runs from which the paper's claims get their verdicts; see benchmarks/results/claims.md.
+# The runs from which the paper's claims get their verdicts; see benchmarks/results/paper.md.
 #   python benchmarks/paper/pong_study.py
 # That program tries both rates with seed 0, runs the other seeds with the better one, and stops each run at the threshold.
 apiVersion: gala.dev/v1alpha1

@@ -4,7 +4,7 @@
 
 Each run appends a row when it ends, so the study can go on wherever the file is. An interrupted run starts over. The
 program needs Linux and uses one core; copies with the same FOLDER and other cores divide the runs among them.
-pong_tables.py prints the verdicts, and benchmarks/results/claims.md has the method.
+pong_tables.py prints the verdicts, and benchmarks/results/paper.md has the method.
 """
 
 from __future__ import annotations

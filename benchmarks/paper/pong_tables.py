@@ -2,7 +2,7 @@
 
     python benchmarks/paper/pong_tables.py [--write]
 
-`--write` also replaces the tables in docs/results.md and benchmarks/results/claims.md.
+`--write` also replaces the tables in docs/results.md and benchmarks/results/paper.md.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import json
 import math
 import re
 import statistics
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -34,7 +34,7 @@ def format_word(verdict: Verdict) -> str:
     """Return a verdict's word, and its number of runs if they are too few."""
     if verdict.runs < MIN_RUNS:
         return f"{verdict.word} ({verdict.runs} of {MIN_RUNS} runs)"
-    return verdict.word if verdict.word == "undecided" else f"**{verdict.word}**"
+    return verdict.word if verdict.word in ("undecided", "exploratory") else f"**{verdict.word}**"
 
 
 def format_estimate(verdict: Verdict) -> str:
@@ -46,9 +46,9 @@ def format_estimate(verdict: Verdict) -> str:
     return f"{format_word(verdict)}: {figures}"
 
 
-def format_verdicts(verdicts: Sequence[Verdict]) -> str:
+def format_verdicts(verdicts: Sequence[Verdict], format_cell: Callable[[Verdict], str] = format_estimate) -> str:
     """Return a table with a line for each claim and a column for each ring that has verdicts."""
-    cells = {(verdict.claim, verdict.ring): format_estimate(verdict) for verdict in verdicts}
+    cells = {(verdict.claim, verdict.ring): format_cell(verdict) for verdict in verdicts}
     claims = dict.fromkeys(claim for claim, _ in cells)
     rings = [ring for ring in RINGS if any(verdict.ring == ring for verdict in verdicts)]
     body = [[claim, *(cells.get((claim, ring), "") for ring in rings)] for claim in claims]
@@ -78,14 +78,13 @@ def format_points(rows: Sequence[Row]) -> str:
 
 
 def build_tables() -> dict[Path, str]:
-    """Return the tables of each page. The manual has only the defaults' verdicts on steps."""
+    """Return the tables of each page. The manual has all verdicts, without their figures."""
     rows = read_rows(ROWS)
     speeds = json.loads(SPEEDS.read_text())["results"] if SPEEDS.exists() else {}
     verdicts = [*judge_runs(rows), *judge_speeds(speeds)]
-    short = [verdict for verdict in verdicts if verdict.ring == "defaults" and "steps" in verdict.claim]
     return {
-        ROOT / "benchmarks/results/claims.md": f"{format_verdicts(verdicts)}\n\n{format_points(rows)}",
-        ROOT / "docs/results.md": format_verdicts(short),
+        ROOT / "benchmarks/results/paper.md": f"{format_verdicts(verdicts)}\n\n{format_points(rows)}",
+        ROOT / "docs/results.md": format_verdicts(verdicts, format_word),
     }
 
 

@@ -1,6 +1,6 @@
 """The verdict on each of the paper's claims, from the rows of pong_study.py and the speeds of algorithms.py.
 
-benchmarks/results/claims.md states the rules, and pong_tables.py prints the verdicts.
+benchmarks/results/paper.md states the rules, and pong_tables.py prints the verdicts.
 """
 
 from __future__ import annotations
@@ -39,13 +39,17 @@ class Verdict(NamedTuple):
     """The number of runs on the side that has fewer."""
     supports: bool
     refutes: bool
+    is_exploratory: bool = False
+    """Whether a rule of its study was chosen after the runs, so that they cannot confirm the claim."""
 
     @property
     def word(self) -> str:
-        """`reproduced`, `contradicted` or `undecided`."""
+        """`reproduced`, `exploratory`, `contradicted` or `undecided`."""
         if self.runs < MIN_RUNS or not (self.supports or self.refutes):
             return "undecided"
-        return "reproduced" if self.supports else "contradicted"
+        if self.refutes:
+            return "contradicted"
+        return "exploratory" if self.is_exploratory else "reproduced"
 
 
 def count_trimmed_pairs(first: int, second: int) -> int | None:

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 HERE: Final = Path(__file__).parent
-ROWS: Final = HERE.parent / "results/releases.jsonl"
+ROWS: Final = Path("releases.jsonl")
 STEPS: Final = {
     "cartpole": 100_000,
     "cartpole-a2c": 60_000,

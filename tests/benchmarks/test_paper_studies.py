@@ -123,6 +123,8 @@ def test_runs_that_were_stopped_early_do_not_count_as_cheap(runs, pong, tables):
 
     steps, _ = tables.judge_pong(make_rows("paper", 2_000_000, True) + make_rows("a2c", 400_000, False))
     assert tables.format_estimate(steps) == "undecided: 0.00 to 5.00"
+    steps, _ = tables.judge_pong(make_rows("paper", 2_000_000, True) + make_rows("a2c", 2_500_000, False))
+    assert tables.format_estimate(steps) == "exploratory: 0.00 to 0.80"
 
 
 @pytest.mark.parametrize(("best", "threshold"), [(-20.5, -18), (-16.5, -17), (20.5, 18)])

@@ -31,7 +31,6 @@ OTHER_NAMES = {
     "evaluation.greedy.meanReturn",  # in a model's card
     "evaluation.greedy",  # the dashboard's metrics
     "evaluation.sampled",
-    "spec.hyperparameters.batchSize",  # Stable-Baselines3's name, in the guide's example of an error
     "gossip.relativeDisagreement",  # in a train record
     "gossip.stalenessUpdates",
     "spec.nodeName",  # of a Pod

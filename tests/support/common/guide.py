@@ -1,4 +1,4 @@
-"""The files, commands and programs of docs/guide.
+"""The files, commands and programs of docs/guide and docs/algorithms.
 
 `python` and `bash` blocks are run. `py` blocks are fragments, and `sh` blocks install, build or open a browser.
 """
@@ -8,10 +8,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 PROJECT = Path(__file__).parents[3]
-PAGES = {
-    name: (PROJECT / f"docs/guide/{name}.md").read_text()
-    for name in dict.fromkeys(re.findall(r"\(guide/([\w-]+)\.md\)", (PROJECT / "docs/index.md").read_text()))
-}
+_LINKS = re.findall(r"\(((?:guide|algorithms)/([\w-]+)\.md)\)", (PROJECT / "docs/index.md").read_text())
+PAGES = {name: (PROJECT / "docs" / path).read_text() for path, name in _LINKS}
 """In the order in which they are read."""
 _BLOCK = re.compile(r"(?:Save this as `(\S+)`(?:(?!^```).)*)?^```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 FILES = {name: content for text in PAGES.values() for name, _, content in _BLOCK.findall(text) if name}

@@ -52,7 +52,7 @@ def read_gradient_steps(name):
 def test_the_guides_run_learns_from_its_recording_and_an_earlier_run_and_resumes():
     check = "assert max(each.rewards[-50:].mean() for each in minari.load_dataset('pendulum/controller-v0')) > -0.01"
     execute("-c", RECORDING + check)
-    (fragment,) = (yaml.safe_load(block) for _, block in guide.list_blocks("sac", "yaml") if "experience" in block)
+    (fragment,) = (yaml.safe_load(block) for _, block in guide.list_blocks("gala-sac", "yaml") if "experience" in block)
     spec = fragment["spec"] | {"learners": 1, "evaluation": {"episodes": 1}}
     gala.train(spec | {"experience": None}, name="swing", total_steps=200)
     for steps in (320, 384):

@@ -1,4 +1,4 @@
-"""The one object that turns stored rewards into those that critics learn from. docs/algorithms/gala-ppo.md has more.
+"""The one object that turns stored rewards into those that critics learn from.
 
 reward = clip(clip(stored reward, rewardRange), -bound, bound) / scale
 """

@@ -1,4 +1,4 @@
-"""Statistics of the rewards in a buffer. docs/algorithms/gala-ppo.md has the formulas."""
+"""Statistics of the rewards in a buffer, whose scale is their root mean square divided by `measure_excess`."""
 
 from __future__ import annotations
 
