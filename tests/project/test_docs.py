@@ -99,6 +99,13 @@ def test_the_table_of_contents_links_to_every_page() -> None:
     assert set(ROOT.glob("docs/**/*.md")) - linked <= {page}
 
 
+def test_the_manual_has_at_most_42_000_words() -> None:
+    """Counted as by `wc -w`, without the generated reference of the GalaRun."""
+    pages = set(ROOT.glob("docs/**/*.md")) - {ROOT / "docs/reference/galarun.md"}
+    words = {str(page.relative_to(ROOT)): len(page.read_text().split()) for page in pages}
+    assert 0 < sum(words.values()) <= 42_000, words
+
+
 def read_sources() -> Iterator[str]:
     for folder in ("common", "operator", "worker", "examples", "charts", "benchmarks"):
         for suffix in ("py", "yaml", "proto", "txt"):
