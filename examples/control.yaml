@@ -1,10 +1,9 @@
-# GALA-SAC improves on a power grid's model predictive controller, from examples/control.py, and is compared with it.
+# GALA-MB improves on a power grid's model predictive controller, from examples/control.py, and is compared with it.
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun
 metadata:
   name: control               # the results go to runs/control
 spec:
-  algorithm: GALA-SAC
   environment:
     id: "examples.control:Grid"
     kwargs: {max_episode_steps: 96}       # a day
@@ -14,16 +13,13 @@ spec:
     infoSums: [lost_energy, violations]
     controller:
       id: "examples.control:Mpc"
-      correction: true        # false learns from scratch, and only compares
+      correction: true        # GALA-MB learns on top of it; false only compares
   code:
     requirements: [gym-anm==2.0.1]        # gala run and pods install those that they lack
-  learners: 1
   totalSteps: 4000
-  seed: 1
   worker:
     gpus: 0
   evaluation:
-    everySteps: 0
     episodes: 6               # the policy and the controller play the same six days
     limits:                   # on info values, at every step
       - {key: voltage, atLeast: 0.9, atMost: 1.1}

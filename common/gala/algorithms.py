@@ -23,6 +23,8 @@ A2C: Final = "A2C"
 PPO: Final = "PPO"
 A3C: Final = "A3C"
 IMPALA: Final = "IMPALA"
+NEEDS_VECTORS: Final = f"spec.algorithm: {GALA_MB} needs observations without images"
+"""The start of a worker's refusal. If the document names no algorithm, its launcher starts over with GALA-SAC."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -144,7 +144,9 @@ class _RunCollector(Collector):
             states[state] += 1
             spec = mapping(run.document, "spec")
             environment = text(spec, "environment", "id") or text(spec, "trainer", "id")
-            info.add_metric([*key, run.identity, environment, choose_algorithm(spec), state], 1)
+            info.add_metric(
+                [*key, run.identity, environment, run.recorded.algorithm or choose_algorithm(spec), state], 1
+            )
             learner_states = collections.Counter(entry.state or "unknown" for entry in run.recorded.learner_statuses)
             for learner_state, count in learner_states.items():
                 learners.add_metric([*key, learner_state], count)

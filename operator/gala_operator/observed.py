@@ -16,6 +16,7 @@ from gala.crd.status_schema import RunStatus
 from gala.formats.pod_status import LearnerState
 from gala.formats.worker_status import StorageStatus, WorkerStatus
 from gala.spec import GalaRun, parse
+from gala.support.safe_json import mapping
 
 PodPhase = Literal["Pending", "Running", "Succeeded", "Failed", "Unknown"]
 ChildKind = Literal["Service", "ConfigMap", "NetworkPolicy", "PodDisruptionBudget", "PersistentVolumeClaim"]
@@ -67,7 +68,7 @@ class RunObject:
         return RunStatus.read(self.status)
 
     def parse(self) -> GalaRun:
-        """Validate the document.
+        """Validate the document. If it names no algorithm, it has the one that the status records.
 
         The API server prunes fields that its CRD lacks and fills in the defaults of the rest. Unknown fields therefore
         come from a newer CRD, and are ignored.
@@ -75,7 +76,8 @@ class RunObject:
         Raises:
             SpecError: with every problem of the document.
         """
-        return parse(self.document, unknown="ignore")
+        began = {"algorithm": self.recorded.algorithm} if self.recorded.algorithm else {}
+        return parse({**self.document, "spec": {**began, **mapping(self.document, "spec")}}, unknown="ignore")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

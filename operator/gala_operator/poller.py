@@ -24,6 +24,7 @@ import aiohttp
 from gala import names
 from gala.crd.status_schema import MAX_URI
 from gala.formats import access, pod_status, worker_status
+from gala.spec.defaults import choose_total_steps
 from gala.support import http_client
 from gala.support.safe_json import count, json_object, mapping, number, text
 from gala_operator.actions import WorkerRequest
@@ -235,8 +236,9 @@ class Poller:
         if any(progress.state == "finished" for progress in known) or self._awaits_supervisor(key, run):
             return True
         total = run.recorded.ends_at_steps or number(run.document, "spec", "totalSteps")
-        if not known or total is None:
+        if not known:
             return False
+        total = total or choose_total_steps(run.recorded.algorithm or "")
         left = total - max(progress.global_steps for progress in known)
         learners = max(number(run.document, "spec", "learners") or 1.0, 1.0)
         speed = learners * max(progress.steps_per_second for progress in known)

@@ -14,11 +14,12 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from rich.console import Console
 
 from gala import names
+from gala.algorithms import GALA_SAC, NEEDS_VECTORS
 from gala.code import activation
 from gala.display import remarks
 from gala.display.console import Display, create_console, print_line
@@ -48,13 +49,24 @@ from gala.run_folder.changes import Changes, changed_fields, describe_changes, n
 from gala.run_folder.rundir import RunDirectory
 from gala.spec import GalaRun
 from gala.spec.checks.advice import list_training_advice
+from gala.spec.checks.former_defaults import with_algorithm
 from gala.support.arguments import spell_option, spell_override, spell_switch
 
 MAX_JOBS: Final = 100
 """The length of `RunRecord.jobs`."""
 
 
-def start(
+def start(run: GalaRun, **options: Any) -> int:
+    """Call `launch`. A run that has GALA-MB by default and turns out to see images starts over with GALA-SAC."""
+    try:
+        return launch(run, **options)
+    except GalaError as error:
+        if NEEDS_VECTORS not in str(error) or "algorithm" in run.spec.model_fields_set:
+            raise
+    return launch(with_algorithm(run, GALA_SAC), **options)
+
+
+def launch(
     run: GalaRun,
     *,
     output: Path = Path(names.RUNS_DIRECTORY),

@@ -33,7 +33,7 @@ from gala.formats.ring_split import SPLIT
 from gala.formats.worker_status import TimeShares, read_fraction
 from gala.run_folder.summaries import describe_judgement, format_info
 from gala.spec import GalaRun, parse
-from gala.spec.defaults import choose_algorithm
+from gala.spec.defaults import choose_algorithm, choose_total_steps
 from gala.support.safe_json import count as integer
 from gala.support.safe_json import iso_time, mapping, number, text
 
@@ -93,7 +93,7 @@ class RunView:
     @property
     def algorithm(self) -> str:
         """The algorithm's name."""
-        return _text(self.spec, "algorithm") or choose_algorithm(self.spec)
+        return _text(self.spec, "algorithm") or _text(self.status, "algorithm") or choose_algorithm(self.spec)
 
     @property
     def task_id(self) -> str:
@@ -273,7 +273,9 @@ def build_snapshot(run: RunView, now: datetime) -> RunSnapshot:
         topology=describe_topology(run.algorithm, _text(run.spec, "topology", "type") or "Ring", requested),
         learners=_build_rows(run) or [LearnerRow(rank=rank, state="pending") for rank in range(requested)],
         global_steps=steps,
-        total_steps=max(ends_at, steps) if ends_at else integer(run.spec, "totalSteps") or 0,
+        total_steps=max(ends_at, steps)
+        if ends_at
+        else integer(run.spec, "totalSteps") or choose_total_steps(run.algorithm),
         wall_seconds=run.wall_seconds(now),
         note=run.describe_old_figures(now) or ("" if is_healthy else run.summary),
         hint=HINT,

@@ -10,9 +10,13 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from gala import names
-from gala.algorithms import ALGORITHMS, GALA, GALA_A2C, GALA_PPO, GALA_SAC, UNKNOWN, VECTOR_PPO_DEFAULTS
-from gala.support.safe_json import at, count, text
+from gala.algorithms import ALGORITHMS, GALA, GALA_A2C, GALA_MB, GALA_PPO, GALA_SAC, UNKNOWN, VECTOR_PPO_DEFAULTS
+from gala.support.safe_json import at, count, mapping, text
 
+OF_CORRECTIONS: Final = GALA_MB
+"""The default algorithm of a correction to a controller, if it can train the document's policy."""
+DEFAULT_STEPS: Final = 40_000_000
+DEFAULT_MODEL_STEPS: Final = 10_000
 DEFAULT_SIMULATORS: Final = 16
 MINIBATCH_STEPS: Final = 64
 MIN_MINIBATCHES: Final = 4
@@ -49,6 +53,11 @@ def choose_algorithm(spec: Mapping[str, Any]) -> str:
         return name
     if at(spec, "trainer") is not None:
         return GALA
+    policy = {key: value for key, value in mapping(spec, "policy").items() if value is not None}
+    needs_rollouts = policy.get("recurrent") or policy.keys() & {"memory", "stateDependentExploration"}
+    if at(spec, "environment", "controller", "correction") and not needs_rollouts:
+        is_plain = policy.get("network", "auto") in ("auto", "mlp") and policy.get("normalizeObservations", True)
+        return OF_CORRECTIONS if is_plain and "critic" not in policy else GALA_SAC
     if at(spec, "experience") or any(at(spec, "hyperparameters", key) for key in ("hindsight", *_OF_REPLAY)):
         return GALA_SAC
     return GALA_A2C if names_atari_game(text(spec, "environment", "id")) else GALA_PPO
@@ -62,9 +71,14 @@ def choose_learners(spec: Mapping[str, Any]) -> Any:
     return default if spec.get("learners") is None else spec["learners"]
 
 
+def choose_total_steps(algorithm: str) -> int:
+    """Return the default of `totalSteps`."""
+    return DEFAULT_MODEL_STEPS if ALGORITHMS.get(algorithm, UNKNOWN).learns_model else DEFAULT_STEPS
+
+
 def build_algorithm_test(algorithms: Collection[str], spec: str = "self") -> str:
     """Return the CEL for "`choose_algorithm` gives one of these". An API server can fill in only constant defaults."""
-    hyper = f"{spec}.hyperparameters"
+    hyper, policy, controller = f"{spec}.hyperparameters", f"{spec}.policy", f"{spec}.environment.controller"
     replays = [
         f"(has({spec}.experience) && size({spec}.experience) > 0)",
         f"(has({hyper}.hindsight) && {hyper}.hindsight)",
@@ -72,8 +86,17 @@ def build_algorithm_test(algorithms: Collection[str], spec: str = "self") -> str
     ]
     game = f"{spec}.environment.id"
     is_atari = f"has({spec}.environment) && {game} != 'Blackjack' && {game}.matches('^{_ATARI.pattern}$')"
+    corrects = (
+        f"has({spec}.environment) && has({controller}) && {controller}.correction && !{policy}.recurrent"
+        f" && !has({policy}.memory) && !has({policy}.stateDependentExploration)"
+    )
+    is_plain = (
+        f"{corrects} && {policy}.network in ['auto', 'mlp'] && !has({policy}.critic)"
+        f" && (!has({policy}.normalizeObservations) || {policy}.normalizeObservations)"
+    )
+    rising = (GALA_A2C, is_atari), (GALA_SAC, " || ".join([*replays, corrects])), (OF_CORRECTIONS, is_plain)
     test = str(GALA_PPO in algorithms).lower()
-    for name, condition in ((GALA_A2C, is_atari), (GALA_SAC, " || ".join(replays)), (GALA, f"has({spec}.trainer)")):
+    for name, condition in (*rising, (GALA, f"has({spec}.trainer)")):
         if (answer := str(name in algorithms).lower()) != test:
             test = f"{condition} ? {answer} : {test}"
     return f"(has({spec}.algorithm) ? {spec}.algorithm in {list(algorithms)} : {test})"
@@ -104,11 +127,11 @@ def derive_rollout_length(steps: int, simulators: int) -> int:
 
 
 def divide_simulators(spec: Mapping[str, Any]) -> dict[str, int]:
-    """Return `totalSimulators` and a learner's part of them, or {}. Only the spec's algorithm must be valid."""
+    """Return the defaults of `simulators` and `totalSimulators`, or {}. Only the spec's algorithm must be valid."""
     traits, total = ALGORITHMS[spec["algorithm"]], count(spec, "environment", "totalSimulators")
     total = total or (DEFAULT_SIMULATORS if _shares_batch(spec) else 0)
     if not total or at(spec, "environment", "simulators") is not None:
-        return {}
+        return {"simulators": 1} if traits.learns_model else {}
     acting = max(1, traits.count_acting_ranks(count(spec, "learners") or 1))
     return {"totalSimulators": total, "simulators": -(-total // acting)}
 

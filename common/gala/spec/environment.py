@@ -72,7 +72,7 @@ class Environment(Section):
     simulators: Annotated[Integer, Field(ge=1, le=names.MAX_SIMULATORS)] = Field(
         default=DEFAULT_SIMULATORS,
         description="Copies of the environment that each learner has. Unset = its part of totalSimulators, if the run"
-        " has that.",
+        f" has that; otherwise {DEFAULT_SIMULATORS}, and 1 with GALA-MB.",
         json_schema_extra={BY_ALGORITHM: True},
     )
     total_simulators: Annotated[Integer, Field(ge=1, le=names.MAX_SIMULATORS)] | None = Field(
@@ -83,10 +83,10 @@ class Environment(Section):
     )
     independent: Switch | None = Field(
         default=None,
-        description="GALA-PPO, GALA-SAC: the simulators step in worker processes, each as soon as it has its action,"
-        " and the learner learns meanwhile. false = all step together. PPO needs the rolling window for it. Unset ="
-        " true for a new run of several learners with kwargs.vectorization_mode async, and for GALA-SAC with"
-        " processes.",
+        description="GALA-PPO, GALA-SAC, GALA-MB: the simulators step in worker processes, each as soon as it has its"
+        " action, and the learner learns meanwhile. false = all step together. PPO needs the rolling window for it."
+        " Unset = true for a new run of several learners with kwargs.vectorization_mode async, and for GALA-SAC and"
+        " GALA-MB with processes.",
     )
     processes: Annotated[Integer, Field(ge=1, le=names.MAX_SIMULATORS)] | None = Field(
         default=None,

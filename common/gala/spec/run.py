@@ -37,11 +37,14 @@ from gala.spec.base import (
 )
 from gala.spec.code import Code
 from gala.spec.defaults import (
+    DEFAULT_MODEL_STEPS,
     DEFAULT_SIMULATORS,
+    DEFAULT_STEPS,
     build_algorithm_test,
     choose_algorithm,
     choose_defaults,
     choose_learners,
+    choose_total_steps,
     derive_rollout_length,
     divide_simulators,
     shows_atari_screen,
@@ -118,9 +121,8 @@ class Checkpoint(Section):
     keep: Annotated[Integer, Field(ge=1, le=1000)] = Field(default=2, description="Checkpoints kept per learner.")
     volume: CheckpointVolume | None = Field(
         default=None,
-        description="Volume for checkpoints in a cluster. Unset = inside the pod and lost with it; a replacement"
-        " learner then takes its state from a neighbour or from spec.storage. `gala run` keeps checkpoints in the run's"
-        " folder.",
+        description="Volume for checkpoints in a cluster. Unset = a claim of 10Gi for each pod, unless the run has"
+        " storage. `gala run` keeps checkpoints in the run's folder.",
     )
 
 
@@ -188,7 +190,8 @@ def _require_periodic_evaluation(attribute: str, reason: str) -> Rule:
         ),
         cel=f"!has(self.evaluation.{field})"
         " || (has(self.evaluation.everySteps) && self.evaluation.everySteps > 0"
-        " && self.evaluation.everySteps < self.totalSteps)",
+        " && self.evaluation.everySteps < (has(self.totalSteps) ? self.totalSteps"
+        f" : {build_algorithm_test(_WITH_MODEL)} ? {DEFAULT_MODEL_STEPS} : {DEFAULT_STEPS}))",
         message=f"must be greater than 0 and less than spec.totalSteps when evaluation.{field} is set",
         remedy=f"lower it, or set it if it is 0: {reason}",
     )
@@ -223,8 +226,9 @@ class RunSpec(Section):
         " observations without images. GALA: the same with a custom trainer."
         " A2C, PPO: learners average their gradients at every step. A3C: rank 0 is a parameter server that the others"
         " push gradients to. IMPALA: rank 0 learns from the rollouts of the others, its actors."
-        " Unset = GALA with a trainer; GALA-SAC with experience, hindsight, bufferSteps or gradientStepsPerStep;"
-        " GALA-A2C for Atari; otherwise GALA-PPO.",
+        " Unset = GALA with a trainer; for a correction, the first of GALA-MB, GALA-SAC and GALA-PPO that can train its"
+        " policy; GALA-SAC with experience, hindsight, bufferSteps or gradientStepsPerStep; GALA-A2C for Atari;"
+        " otherwise GALA-PPO.",
         json_schema_extra=IMMUTABLE | {BY_ALGORITHM: True},
     )
     environment: Environment = Field(
@@ -243,8 +247,10 @@ class RunSpec(Section):
         " It is the scale subresource and may change while the run is active.",
     )
     total_steps: Steps = Field(
-        default=40_000_000,
-        description="Environment steps, summed over all learners, after which the run ends. An Atari step is 4 frames.",
+        default=DEFAULT_STEPS,
+        description="Environment steps, summed over all learners, after which the run ends. An Atari step is 4 frames."
+        f" Unset = {DEFAULT_STEPS:,}; with GALA-MB, {DEFAULT_MODEL_STEPS:,}.",
+        json_schema_extra={BY_ALGORITHM: True},
     )
     seed: Annotated[Integer, Field(ge=0, le=names.MAX_SEED)] = Field(
         default=1,
@@ -258,8 +264,8 @@ class RunSpec(Section):
     policy: Policy = Field(default=Policy(), description="The policy network.", json_schema_extra=IMMUTABLE)
     experience: Experience = Field(
         default=None,
-        description="Recorded steps that fill half of GALA-SAC's minibatches. They do not count towards totalSteps. A"
-        " change applies from each learner's next start.",
+        description="Recorded steps that fill half of the minibatches of GALA-SAC or GALA-MB. They do not count towards"
+        " totalSteps. A change applies from each learner's next start.",
     )
     precision: Literal["auto", "float32", "bfloat16"] = Field(
         default="auto",
@@ -584,7 +590,8 @@ class RunSpec(Section):
             data["environment"] = {**environment, **divided}
         defaults = {to_camel(key): value for key, value in choose_defaults(data).items()}
         explicit = {key: value for key, value in (given or {}).items() if key not in defaults or value is not None}
-        return {**data, "hyperparameters": {**defaults, **explicit}}
+        steps = {} if "total_steps" in data else {"totalSteps": choose_total_steps(name)}  # a constructor's keyword
+        return {**steps, **data, "hyperparameters": {**defaults, **explicit}}
 
 
 def immutable_fields(section: type[Section] = RunSpec) -> tuple[str, ...]:

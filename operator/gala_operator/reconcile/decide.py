@@ -21,13 +21,16 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from gala import names
+from gala.algorithms import GALA_SAC, NEEDS_VECTORS
 from gala.crd.status_schema import RunStatus
 from gala.errors import SpecError
 from gala.placement import pods
 from gala.spec import find_cluster_problems, find_local_references
+from gala.support.safe_json import text
 from gala_operator import manifests
 from gala_operator.actions import Actions, AnnotatePod, DeletePod, Manifest, plan_deletions
 from gala_operator.manifests import defaults
+from gala_operator.manifests.children import build_plan_config_map
 from gala_operator.manifests.pod_groups import PodGroup, build_pod_group, build_remainder_group
 from gala_operator.observed import Observed, RunObject
 from gala_operator.reconcile import restore, results, storage
@@ -106,6 +109,8 @@ def _decide_by_state(run: RunObject, observed: Observed, now: datetime, settings
             early_end=children.find_early_end(run, document, observed),
         )
         ctx = replace(ctx, refused_suspension=copies.refuse_suspension(ctx))
+        if _has_found_images(ctx):
+            return _start_over_with_sac(ctx)
         suspends = document.spec.run_policy.suspend and not ctx.refused_suspension
         if refusal := invalid_spec.reject_immutable_change(run, document, observed, now, suspends=suspends):
             return refusal
@@ -121,6 +126,21 @@ def _decide_by_state(run: RunObject, observed: Observed, now: datetime, settings
         # If the status write were lost after children had been made, the run would seem to have started without it.
         return Actions(status=status.build_pinning_status(ctx).to_json(), requeue_at=now)
     return _decide_active(ctx, children.diff_children(wanted, run, observed))
+
+
+def _has_found_images(ctx: ReconcileContext) -> bool:
+    """Return whether a learner of a new run has refused GALA-MB, which the document does not name."""
+    said = [pod.termination_message or "" for pod in ctx.pods.values()]
+    said += [report.message for report in map(ctx.supervised, ctx.plan.ranks) if report]
+    return NEEDS_VECTORS in "".join(said) and not (ctx.has_trained or text(ctx.run.document, "spec", "algorithm"))
+
+
+def _start_over_with_sac(ctx: ReconcileContext) -> Actions:
+    """Record the algorithm, and then replace the plan and the pods. At a new epoch, learners would wait for a state."""
+    if ctx.spec.algorithm != GALA_SAC:
+        return Actions(status=(ctx.recorded | RunStatus(algorithm=GALA_SAC)).to_json(), requeue_at=ctx.now)
+    plan = build_plan_config_map(ctx.document, ctx.run, replace(ctx.plan, epoch=ctx.recorded.epoch or 0))
+    return Actions(apply=(plan,), delete=plan_deletions(ctx.pods.values()), status=ctx.run.status)
 
 
 def _decide_suspended(ctx: ReconcileContext) -> Actions:

@@ -19,7 +19,7 @@ from conda_forge import OLDEST_KUBERNETES
 from gala import crd, spec
 from gala.crd import admission_rules
 from gala.errors import SpecError
-from run_documents import CHOSEN_ALGORITHMS, MINIMAL
+from run_documents import CHOSEN_ALGORITHMS, CORRECTION, MINIMAL
 
 SCHEMA: dict[str, Any] = crd.definition()["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
 WORDS = ["a", "A", "", "pong", "a.b/c", "ALE/Pong-v5", "GALA_X", "gala-x", "gala.dev/x", "nvidia.com/gpu", "500m",
@@ -550,10 +550,16 @@ def test_the_placement_of_a_run_cannot_be_added_removed_or_changed(
 def test_an_api_server_knows_which_algorithm_a_task_gets(namespace, fields, chosen):
     unnamed = with_spec(fields)
     assert "algorithm" not in namespace.create(unnamed, dry_run=True).checked()["spec"]
-    for name in ("GALA-A2C", "GALA-PPO", "GALA-SAC", "GALA", "PPO"):
+    for name in ("GALA-A2C", "GALA-PPO", "GALA-SAC", "GALA-MB", "GALA", "PPO"):
         assert (update(namespace, unnamed, with_spec(fields | {"algorithm": name})) == []) == (name == chosen)
     only_ppo = {"hyperparameters": fields.get("hyperparameters", {}) | {"targetKl": 0.01}}
     assert [not problems for problems in both(namespace, with_spec(fields | only_ppo))] == [chosen == "GALA-PPO"] * 2
+
+
+@pytest.mark.parametrize(("algorithm", "is_refused"), [({}, True), ({"algorithm": "GALA-SAC"}, False)])
+def test_an_api_server_knows_the_default_steps_of_the_algorithm(namespace, algorithm, is_refused):
+    document = with_spec(CORRECTION | algorithm | {"evaluation": {"everySteps": 10_000, "patience": 2}})
+    assert [bool(problems) for problems in both(namespace, document)] == [is_refused] * 2
 
 
 def test_a_field_that_would_choose_another_algorithm_cannot_be_added(namespace):

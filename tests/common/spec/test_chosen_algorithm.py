@@ -4,8 +4,9 @@ import pytest
 
 from gala import spec
 from gala.errors import SpecError
+from gala.spec.checks.advice import list_warnings
 from gala.spec.checks.former_defaults import keep_former_defaults
-from run_documents import CHOSEN_ALGORITHMS, with_spec
+from run_documents import CHOSEN_ALGORITHMS, CORRECTION, with_spec
 
 POLE, PONG = {"id": "CartPole-v1"}, {"id": "ALE/Pong-v5"}
 
@@ -19,6 +20,19 @@ def test_a_run_is_the_same_as_if_it_named_the_algorithm_and_records_it(fields, a
     run = parse(**fields)
     assert run == parse(**fields, algorithm=algorithm)
     assert run.document()["spec"]["algorithm"] == algorithm
+
+
+def test_a_correction_gets_few_steps_from_one_simulator_and_no_warning():
+    run = parse(**CORRECTION)
+    assert (run.spec.total_steps, run.spec.environment.simulators, list_warnings(run)) == (10_000, 1, [])
+    several = parse(environment=CORRECTION["environment"] | {"simulators": 3}, totalSteps=5).spec
+    assert (several.total_steps, several.environment.simulators) == (5, 3)
+
+
+@pytest.mark.parametrize("began", [{"algorithm": "GALA-A2C", "learners": 4}, {"algorithm": "GALA-SAC"}, {}])
+def test_a_correction_resumes_with_the_algorithm_that_it_began_with_and_its_defaults(began):
+    started = parse(**CORRECTION, **began).spec
+    assert keep_former_defaults(parse(**CORRECTION), started).spec == started
 
 
 def test_a_run_has_one_learner_unless_its_algorithm_needs_a_server():

@@ -5,7 +5,10 @@ import json
 
 import pytest
 
+from action_names import deleted, made
 from gala import names
+from gala.algorithms import NEEDS_VECTORS
+from run_documents import CORRECTION
 
 
 def applied_epsilon(actions):
@@ -47,6 +50,50 @@ def test_learners_are_told_which_changed_defaults_are_unset_if_they_may_resume_a
 def applied_spec(actions):
     (config_map,) = [manifest for manifest in actions.apply if "plan.json" in manifest.get("data", ())]
     return json.loads(config_map["data"]["plan.json"])["spec"]
+
+
+def refuse_images(run, per_pod=1):
+    if per_pod == 1:
+        run.fail(0, exit_code=2, termination_message=f"{NEEDS_VECTORS}, but they are a camera; use GALA-SAC")
+    else:
+        run.pod(0, ready=False)
+        run.supervise(1, "failed", exit_code=2, restarts=1, failures=1, message=NEEDS_VECTORS)
+
+
+@pytest.mark.parametrize(("per_pod", "pods"), [(1, ["pong-0", "pong-1"]), (2, ["pong-0"])])
+def test_a_correction_whose_learner_finds_images_starts_over_with_sac(scene, per_pod, pods):
+    run = scene(**CORRECTION, learners=2, worker={"learnersPerPod": per_pod, "gpus": 0})
+    del run.run.document["spec"]["algorithm"]
+    assert applied_spec(run.step())["algorithm"] == run.status["algorithm"] == "GALA-MB"
+    for rank in range(0, 2, per_pod):
+        run.pod(rank, ready=False)
+    refuse_images(run, per_pod)
+    assert not run.step().delete  # the choice is recorded first
+    actions = run.step()
+    assert applied_spec(actions)["algorithm"] == run.status["algorithm"] == "GALA-SAC"
+    assert deleted(actions) == pods
+    run.pods.clear()
+    run.supervisors.clear()  # the new pods have the same uids here
+    assert made(run.step()) == pods
+    run.start()
+    assert (run.status["state"], run.status["algorithm"], run.status["epoch"]) == ("Running", "GALA-SAC", 0)
+    assert not any(entry["failures"] for entry in run.status["learnerStatuses"])
+
+
+def test_a_run_that_names_its_algorithm_fails_on_images(scene):
+    run = scene(**CORRECTION, algorithm="GALA-MB", learners=1)
+    run.step()
+    refuse_images(run)
+    run.step()
+    assert (run.status["state"], run.status["algorithm"]) == ("Failed", "GALA-MB")
+    assert "use GALA-SAC" in run.status["message"]
+
+
+def test_a_run_that_names_no_algorithm_keeps_the_one_that_it_began_with(scene):
+    run = scene(**CORRECTION, algorithm="GALA-SAC").start()
+    del run.run.document["spec"]["algorithm"]
+    assert not run.step().apply
+    assert (run.status["state"], run.status["algorithm"]) == ("Running", "GALA-SAC")
 
 
 def test_scaling_leaves_each_learner_its_simulators(scene):

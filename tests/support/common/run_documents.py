@@ -62,7 +62,17 @@ FULL = with_spec(
 
 
 _PENDULUM = {"environment": {"id": "Pendulum-v1"}}
+CORRECTION = {"environment": {"id": "Pendulum-v1", "controller": {"id": "zero", "correction": True}}}
 CHOSEN_ALGORITHMS = [
+    (CORRECTION, "GALA-MB"),
+    (CORRECTION | {"policy": {"network": "mlp"}, "hyperparameters": {"gradientStepsPerStep": 0.1}}, "GALA-MB"),
+    (CORRECTION | {"policy": {"network": "mine:Eyes"}}, "GALA-SAC"),
+    (CORRECTION | {"policy": {"critic": {}}}, "GALA-SAC"),
+    (CORRECTION | {"policy": {"normalizeObservations": False}}, "GALA-SAC"),
+    (CORRECTION | {"policy": {"recurrent": True}}, "GALA-PPO"),
+    (CORRECTION | {"policy": {"memory": {"id": "lstm"}, "critic": {}}}, "GALA-PPO"),
+    (CORRECTION | {"policy": {"stateDependentExploration": {}}}, "GALA-PPO"),
+    ({"environment": {"id": "Pendulum-v1", "controller": {"id": "zero"}}}, "GALA-PPO"),
     (_PENDULUM, "GALA-PPO"),
     ({"environment": {"id": "Blackjack"}}, "GALA-PPO"),
     ({"environment": {"id": "mine:PongLike-v0"}}, "GALA-PPO"),

@@ -37,5 +37,16 @@ class Valve(Dial):
         return observation, -abs(float(action[0]) - OPENING), *rest
 
 
+class FilmedDial(gymnasium.ObservationWrapper):
+    """Its observation is an image."""
+
+    def __init__(self):
+        super().__init__(Dial())
+        self.observation_space = gymnasium.spaces.Box(0, 255, (12, 12, 1), np.uint8)
+
+    def observation(self, observation):
+        return np.full((12, 12, 1), 255 * observation[0], np.uint8)
+
+
 def hold(observation):
     return [OPENING]

@@ -1,4 +1,4 @@
-"""`gala run` of GALA-MB on a controller: a ring is killed, resumes, beats the controller, and is exported."""
+"""`gala run` of a correction that names no algorithm: it gets GALA-MB, or GALA-SAC if it sees images."""
 
 import os
 import signal
@@ -11,6 +11,7 @@ import pytest
 
 import controlled_plants
 import gala
+from gala.errors import SimulatorError
 from gala.report.read import read_run
 from gala.report.run_figures import learned_model
 from gala_worker import export
@@ -18,9 +19,23 @@ from gala_worker import export
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(900)]
 
 
+def test_images_get_sac_unless_the_document_names_another_algorithm(tmp_path, capsys, monkeypatch):
+    monkeypatch.syspath_prepend(Path(__file__).parents[2] / "support/environments")
+    environment = {"id": "slow_dial:FilmedDial", "simulators": 1, "controller": {"id": "zero", "correction": True}}
+    settings = {"name": "filmed", "environment": environment, "evaluation": {"episodes": 1}, "output": tmp_path}
+    with pytest.raises(SimulatorError, match=r"GALA-MB needs observations without images.*use GALA-SAC"):
+        gala.train(algorithm="GALA-MB", **settings)
+    for verb, steps in (("starts", 16), ("resumes", 32)):
+        run = gala.train(total_steps=steps, **settings)
+        printed = "".join(capsys.readouterr())
+        assert f"filmed {verb}: GALA-SAC" in printed
+        assert "GALA-MB" not in printed
+        assert read_run(run.path).spec["algorithm"] == "GALA-SAC"
+
+
 def test_a_killed_ring_resumes_with_its_model_and_its_export_has_only_the_policy(live_run, monkeypatch):
     controller = {"id": "controlled_plants:proportional", "kwargs": {"gain": 0.0}, "correction": True}
-    spec = {"algorithm": "GALA-MB", "learners": 2, "totalSteps": 4000, "seed": 1, "worker": {"gpus": 0}}
+    spec = {"learners": 2, "totalSteps": 4000, "seed": 1, "worker": {"gpus": 0}}
     spec["environment"] = {"id": "controlled_plants:Oven", "simulators": 2, "controller": controller}
     spec |= {"hyperparameters": {"gradientStepsPerStep": 0.05}, "checkpoint": {"everySteps": 400}}
     spec["evaluation"] = {"everySteps": 0, "episodes": 20}
@@ -38,7 +53,7 @@ def test_a_killed_ring_resumes_with_its_model_and_its_export_has_only_the_policy
     assert resumed.process.wait() == 0, resumed.log.read_text()
     assert all(run.events(rank, "resumed", "joined") for rank in (0, 1))
     compared, last = run.card()["controller"], run.records(0, "train")[-1]
-    assert compared["verdict"] == "better"
+    assert (run.card()["spec"]["algorithm"], compared["verdict"]) == ("GALA-MB", "better")
     assert compared["difference"] > 4  # of at most 8
     assert last["skippedUpdates"] == 0
     assert last["predictedGain"] == pytest.approx(compared["difference"], rel=0.5)

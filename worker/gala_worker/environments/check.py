@@ -23,6 +23,7 @@ from typing import Any, Final
 import numpy as np
 from gymnasium.vector.utils import batch_space
 
+from gala.algorithms import ALGORITHMS, NEEDS_VECTORS
 from gala.errors import SimulatorError, describe_exception
 from gala.spec import Environment, Evaluation, RunSpec
 from gala_worker.environments.atari.atari_ids import is_atari
@@ -36,7 +37,7 @@ from gala_worker.environments.factory import make_simulators
 from gala_worker.environments.limit_check import find_limited_keys
 from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.environments.spaces.observations import abbreviate_space
-from gala_worker.environments.spaces.packing import list_entries
+from gala_worker.environments.spaces.packing import PackedSpace, list_entries
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.system.lifecycle.slow_imports import exit_now
 from gala_worker.system.notices import Channel, notify
@@ -71,7 +72,9 @@ def check_run(spec: RunSpec, rank: int = 0) -> None:
         spec = with_task(spec, rank * spec.environment.simulators)
     # First, since this process may keep a licence once it has had a simulator. The environment's own errors go first.
     refusal = None if rank else check_controller(spec)
-    actions = check_environment(spec.environment if spec.evaluation.kwargs else spec.evaluation_environment, spec.seed)
+    trained = spec.environment if spec.evaluation.kwargs else spec.evaluation_environment
+    needs_vectors = ALGORITHMS[spec.algorithm].learns_model and not spec.policy.encoders
+    actions = check_environment(trained, spec.seed, needs_vectors=needs_vectors)
     if spec.evaluation.kwargs:
         try:
             if has_vector_entry(spec.environment, spec.seed):
@@ -147,6 +150,7 @@ def check_environment(
     play: Callable[[Simulators, Callable[[], Transition], int], None] | None = None,
     *,
     is_played: bool = False,
+    needs_vectors: bool = False,
 ) -> Any:
     """Create one simulator in this process, play a few random legal actions, close it, and return its action space.
 
@@ -179,6 +183,8 @@ def check_environment(
         try:
             simulators = make_simulators(environment, 1, seed=seed + attempt)
             observed: Any = simulators.observation_space
+            if needs_vectors and isinstance(observed, PackedSpace):
+                raise SimulatorError(f"{NEEDS_VECTORS}, but they are {observed}; use GALA-SAC")
             actions = list_entries(observed)[ACTION_KEY].original if environment.corrected else simulators.action_space
             simulators.reset(seed + attempt)
             rng = np.random.default_rng(seed + attempt)

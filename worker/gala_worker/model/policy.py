@@ -20,7 +20,7 @@ import gymnasium
 import torch
 from torch import Tensor, nn
 
-from gala.algorithms import ALGORITHMS, GALA_A2C, UNKNOWN
+from gala.algorithms import ALGORITHMS, GALA_A2C, NEEDS_VECTORS, UNKNOWN
 from gala.errors import Problem, SimulatorError, SpecError
 from gala.formats.conventions import CURRENT, unwraps
 from gala.spec import RunSpec
@@ -549,8 +549,8 @@ def make_policy(
     actor = plans[0]
     if traits.learns_model and (len(space.shape) > 1 or actor.feed.reader is not None or actor.network != "mlp"):
         raise SimulatorError(
-            f"spec.algorithm: {algorithm} needs observations without images and the built-in mlp, but they are {space} "
-            f"and the network is {actor.network}; use GALA-SAC"
+            f"{NEEDS_VECTORS} and the built-in mlp, but they are {space} and the network is {actor.network}; "
+            "use GALA-SAC"
         )
     distinct = plans[:1] if plans[-1].has_inputs_of(actor) else plans
     vector_size = sum(plan.vector_size for plan in distinct)

@@ -257,10 +257,15 @@ spec:
               message: 'must not be true for algorithm A2C and PPO; encrypt the network itself, or use another algorithm:
                 torch.distributed has no TLS'
               fieldPath: .gossip.tls.enabled
-            - rule: '!(has(self.algorithm) ? self.algorithm in [''GALA-PPO'', ''PPO''] : has(self.trainer) ? false : (has(self.experience)
-                && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight) ||
-                has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? false : has(self.environment)
-                && self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
+            - rule: '!(has(self.algorithm) ? self.algorithm in [''GALA-PPO'', ''PPO''] : has(self.trainer) ? false : has(self.environment)
+                && has(self.environment.controller) && self.environment.controller.correction && !self.policy.recurrent &&
+                !has(self.policy.memory) && !has(self.policy.stateDependentExploration) && self.policy.network in [''auto'',
+                ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations) || self.policy.normalizeObservations)
+                ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) || has(self.environment)
+                && has(self.environment.controller) && self.environment.controller.correction && !self.policy.recurrent &&
+                !has(self.policy.memory) && !has(self.policy.stateDependentExploration) ? false : has(self.environment) &&
+                self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
                 ? false : true) || !has(self.environment) || !has(self.hyperparameters.rolloutLength) || !has(self.hyperparameters.minibatches)
                 || self.hyperparameters.minibatches <= self.hyperparameters.rolloutLength * (has(self.environment.totalSimulators)
                 ? self.environment.totalSimulators : has(self.environment.simulators) ? self.environment.simulators : 16)'
@@ -268,17 +273,27 @@ spec:
                 one step'
               fieldPath: .hyperparameters.minibatches
             - rule: '!has(self.hyperparameters.targetKl) || (has(self.algorithm) ? self.algorithm in [''GALA-PPO'', ''PPO'']
-                : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
-                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
-                ? false : has(self.environment) && self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
+                : has(self.trainer) ? false : has(self.environment) && has(self.environment.controller) && self.environment.controller.correction
+                && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration) && self.policy.network
+                in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations) || self.policy.normalizeObservations)
+                ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) || has(self.environment)
+                && has(self.environment.controller) && self.environment.controller.correction && !self.policy.recurrent &&
+                !has(self.policy.memory) && !has(self.policy.stateDependentExploration) ? false : has(self.environment) &&
+                self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
                 ? false : true)'
               message: 'must be unset except for algorithm GALA-PPO and PPO; remove it: the other algorithms make one step
                 per rollout'
               fieldPath: .hyperparameters.targetKl
             - rule: '!has(self.hyperparameters.auxiliaryCoefficient) || (has(self.algorithm) ? self.algorithm in [''GALA-PPO'',
-                ''PPO''] : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
-                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
-                ? false : has(self.environment) && self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
+                ''PPO''] : has(self.trainer) ? false : has(self.environment) && has(self.environment.controller) && self.environment.controller.correction
+                && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration) && self.policy.network
+                in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations) || self.policy.normalizeObservations)
+                ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) || has(self.environment)
+                && has(self.environment.controller) && self.environment.controller.correction && !self.policy.recurrent &&
+                !has(self.policy.memory) && !has(self.policy.stateDependentExploration) ? false : has(self.environment) &&
+                self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
                 ? false : true)'
               message: 'must be unset except for algorithm GALA-PPO and PPO; remove it: the other algorithms do not keep their
                 observations'
@@ -293,70 +308,117 @@ spec:
                 the controller''s action only for its own goal'
               fieldPath: .hyperparameters.hindsight
             - rule: '!has(self.experience) || size(self.experience) == 0 || (has(self.algorithm) ? self.algorithm in [''GALA-SAC'',
-                ''GALA-MB''] : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
-                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
-                ? true : false)'
+                ''GALA-MB''] : has(self.trainer) ? false : has(self.environment) && has(self.environment.controller) && self.environment.controller.correction
+                && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration) && self.policy.network
+                in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations) || self.policy.normalizeObservations)
+                ? true : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) || has(self.environment)
+                && has(self.environment.controller) && self.environment.controller.correction && !self.policy.recurrent &&
+                !has(self.policy.memory) && !has(self.policy.stateDependentExploration) ? true : false)'
               message: 'must be unset except for algorithm GALA-SAC and GALA-MB; remove it: the other algorithms learn only
                 from the steps of their present policy'
               fieldPath: .experience
             - rule: '!(self.policy.recurrent) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC'', ''GALA-MB''] : has(self.trainer)
-                ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
-                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? true : false)'
+                ? false : has(self.environment) && has(self.environment.controller) && self.environment.controller.correction
+                && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration) && self.policy.network
+                in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations) || self.policy.normalizeObservations)
+                ? true : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) || has(self.environment)
+                && has(self.environment.controller) && self.environment.controller.correction && !self.policy.recurrent &&
+                !has(self.policy.memory) && !has(self.policy.stateDependentExploration) ? true : false)'
               message: must be false for algorithm GALA-SAC and GALA-MB; use GALA-PPO, or stack the last observations with
                 the wrapper gymnasium.wrappers:FrameStackObservation
               fieldPath: .policy.recurrent
             - rule: '!(has(self.policy.memory)) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC'', ''GALA-MB''] :
-                has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
-                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
-                ? true : false)'
+                has(self.trainer) ? false : has(self.environment) && has(self.environment.controller) && self.environment.controller.correction
+                && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration) && self.policy.network
+                in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations) || self.policy.normalizeObservations)
+                ? true : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) || has(self.environment)
+                && has(self.environment.controller) && self.environment.controller.correction && !self.policy.recurrent &&
+                !has(self.policy.memory) && !has(self.policy.stateDependentExploration) ? true : false)'
               message: must be unset for algorithm GALA-SAC and GALA-MB; use GALA-PPO, or stack the last observations with
                 the wrapper gymnasium.wrappers:FrameStackObservation
               fieldPath: .policy.memory
             - rule: '!(has(self.policy.stateDependentExploration)) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC'',
-                ''GALA-MB''] : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
-                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
-                ? true : false)'
+                ''GALA-MB''] : has(self.trainer) ? false : has(self.environment) && has(self.environment.controller) && self.environment.controller.correction
+                && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration) && self.policy.network
+                in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations) || self.policy.normalizeObservations)
+                ? true : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) || has(self.environment)
+                && has(self.environment.controller) && self.environment.controller.correction && !self.policy.recurrent &&
+                !has(self.policy.memory) && !has(self.policy.stateDependentExploration) ? true : false)'
               message: 'must be unset for algorithm GALA-SAC and GALA-MB; remove it: the policy has its own kind of noise'
               fieldPath: .policy.stateDependentExploration
             - rule: '!(has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight) || !(has(self.algorithm) ? self.algorithm
-                in [''GALA-MB''] : false)'
+                in [''GALA-MB''] : has(self.trainer) ? false : has(self.environment) && has(self.environment.controller) &&
+                self.environment.controller.correction && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration)
+                && self.policy.network in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations)
+                || self.policy.normalizeObservations) ? true : false)'
               message: must not be true for algorithm GALA-MB; use GALA-SAC
               fieldPath: .hyperparameters.hindsight
-            - rule: '!(has(self.policy.critic)) || !(has(self.algorithm) ? self.algorithm in [''GALA-MB''] : false)'
+            - rule: '!(has(self.policy.critic)) || !(has(self.algorithm) ? self.algorithm in [''GALA-MB''] : has(self.trainer)
+                ? false : has(self.environment) && has(self.environment.controller) && self.environment.controller.correction
+                && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration) && self.policy.network
+                in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations) || self.policy.normalizeObservations)
+                ? true : false)'
               message: 'must be unset for algorithm GALA-MB; remove it, or use GALA-SAC: the model sees what the policy sees'
               fieldPath: .policy.critic
             - rule: '!(has(self.policy.normalizeObservations) && !self.policy.normalizeObservations) || !(has(self.algorithm)
-                ? self.algorithm in [''GALA-MB''] : false)'
+                ? self.algorithm in [''GALA-MB''] : has(self.trainer) ? false : has(self.environment) && has(self.environment.controller)
+                && self.environment.controller.correction && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration)
+                && self.policy.network in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations)
+                || self.policy.normalizeObservations) ? true : false)'
               message: 'must not be false for algorithm GALA-MB; remove it, or use GALA-SAC: the model works on normalised
                 observations'
               fieldPath: .policy.normalizeObservations
             - rule: '!(has(self.gossip.maxStaleness)) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC'', ''GALA-MB'']
-                : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
-                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
-                ? true : false)'
+                : has(self.trainer) ? false : has(self.environment) && has(self.environment.controller) && self.environment.controller.correction
+                && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration) && self.policy.network
+                in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations) || self.policy.normalizeObservations)
+                ? true : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) || has(self.environment)
+                && has(self.environment.controller) && self.environment.controller.correction && !self.policy.recurrent &&
+                !has(self.policy.memory) && !has(self.policy.stateDependentExploration) ? true : false)'
               message: 'must be unset for algorithm GALA-SAC and GALA-MB; remove it, or use GALA-PPO: these learners exchange
                 parameters within their updates'
               fieldPath: .gossip.maxStaleness
             - rule: '!(self.gossip.everyUpdates > 1) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC'', ''GALA-MB'']
-                : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
-                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
-                ? true : false)'
+                : has(self.trainer) ? false : has(self.environment) && has(self.environment.controller) && self.environment.controller.correction
+                && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration) && self.policy.network
+                in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations) || self.policy.normalizeObservations)
+                ? true : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) || has(self.environment)
+                && has(self.environment.controller) && self.environment.controller.correction && !self.policy.recurrent &&
+                !has(self.policy.memory) && !has(self.policy.stateDependentExploration) ? true : false)'
               message: must be 1 for algorithm GALA-SAC and GALA-MB; remove it, and limit the traffic with gossip.maxBytesPerSecond
               fieldPath: .gossip.everyUpdates
             - rule: '!(has(self.diagnostics.everyUpdates)) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC'', ''GALA-MB'']
-                : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
-                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
-                ? true : false)'
+                : has(self.trainer) ? false : has(self.environment) && has(self.environment.controller) && self.environment.controller.correction
+                && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration) && self.policy.network
+                in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations) || self.policy.normalizeObservations)
+                ? true : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) || has(self.environment)
+                && has(self.environment.controller) && self.environment.controller.correction && !self.policy.recurrent &&
+                !has(self.policy.memory) && !has(self.policy.stateDependentExploration) ? true : false)'
               message: 'must be unset for algorithm GALA-SAC and GALA-MB; remove it, or use GALA-PPO: these learners exchange
                 parameters within their updates'
               fieldPath: .diagnostics.everyUpdates
             - rule: '!has(self.evaluation.stopAtReturn) || (has(self.evaluation.everySteps) && self.evaluation.everySteps
-                > 0 && self.evaluation.everySteps < self.totalSteps)'
+                > 0 && self.evaluation.everySteps < (has(self.totalSteps) ? self.totalSteps : (has(self.algorithm) ? self.algorithm
+                in [''GALA-MB''] : has(self.trainer) ? false : has(self.environment) && has(self.environment.controller) &&
+                self.environment.controller.correction && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration)
+                && self.policy.network in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations)
+                || self.policy.normalizeObservations) ? true : false) ? 10000 : 40000000))'
               message: 'must be greater than 0 and less than spec.totalSteps when evaluation.stopAtReturn is set; lower it,
                 or set it if it is 0: only a periodic evaluation can end the run early'
               fieldPath: .evaluation.everySteps
             - rule: '!has(self.evaluation.patience) || (has(self.evaluation.everySteps) && self.evaluation.everySteps > 0
-                && self.evaluation.everySteps < self.totalSteps)'
+                && self.evaluation.everySteps < (has(self.totalSteps) ? self.totalSteps : (has(self.algorithm) ? self.algorithm
+                in [''GALA-MB''] : has(self.trainer) ? false : has(self.environment) && has(self.environment.controller) &&
+                self.environment.controller.correction && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration)
+                && self.policy.network in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations)
+                || self.policy.normalizeObservations) ? true : false) ? 10000 : 40000000))'
               message: 'must be greater than 0 and less than spec.totalSteps when evaluation.patience is set; lower it, or
                 set it if it is 0: patience counts periodic evaluations'
               fieldPath: .evaluation.everySteps
@@ -365,30 +427,69 @@ spec:
               message: 'all workers of A2C, PPO, IMPALA must have the same hyperparameters and precision: set runPolicy.suspend,
                 wait until the run is Suspended, change them, and resume it'
             - rule: 'has(self.algorithm) && has(oldSelf.algorithm) || (has(self.algorithm) ? self.algorithm in [''GALA-A2C'']
-                : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
-                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
-                ? false : has(self.environment) && self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
+                : has(self.trainer) ? false : has(self.environment) && has(self.environment.controller) && self.environment.controller.correction
+                && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration) && self.policy.network
+                in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations) || self.policy.normalizeObservations)
+                ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) || has(self.environment)
+                && has(self.environment.controller) && self.environment.controller.correction && !self.policy.recurrent &&
+                !has(self.policy.memory) && !has(self.policy.stateDependentExploration) ? false : has(self.environment) &&
+                self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
                 ? true : false) == (has(oldSelf.algorithm) ? oldSelf.algorithm in [''GALA-A2C''] : has(oldSelf.trainer) ?
-                false : (has(oldSelf.experience) && size(oldSelf.experience) > 0) || (has(oldSelf.hyperparameters.hindsight)
-                && oldSelf.hyperparameters.hindsight) || has(oldSelf.hyperparameters.bufferSteps) || has(oldSelf.hyperparameters.gradientStepsPerStep)
-                ? false : has(oldSelf.environment) && oldSelf.environment.id != ''Blackjack'' && oldSelf.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
-                ? true : false) && (has(self.algorithm) ? self.algorithm in [''GALA-PPO''] : has(self.trainer) ? false : (has(self.experience)
-                && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight) ||
-                has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? false : has(self.environment)
-                && self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
+                false : has(oldSelf.environment) && has(oldSelf.environment.controller) && oldSelf.environment.controller.correction
+                && !oldSelf.policy.recurrent && !has(oldSelf.policy.memory) && !has(oldSelf.policy.stateDependentExploration)
+                && oldSelf.policy.network in [''auto'', ''mlp''] && !has(oldSelf.policy.critic) && (!has(oldSelf.policy.normalizeObservations)
+                || oldSelf.policy.normalizeObservations) ? false : (has(oldSelf.experience) && size(oldSelf.experience) >
+                0) || (has(oldSelf.hyperparameters.hindsight) && oldSelf.hyperparameters.hindsight) || has(oldSelf.hyperparameters.bufferSteps)
+                || has(oldSelf.hyperparameters.gradientStepsPerStep) || has(oldSelf.environment) && has(oldSelf.environment.controller)
+                && oldSelf.environment.controller.correction && !oldSelf.policy.recurrent && !has(oldSelf.policy.memory) &&
+                !has(oldSelf.policy.stateDependentExploration) ? false : has(oldSelf.environment) && oldSelf.environment.id
+                != ''Blackjack'' && oldSelf.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
+                ? true : false) && (has(self.algorithm) ? self.algorithm in [''GALA-PPO''] : has(self.trainer) ? false : has(self.environment)
+                && has(self.environment.controller) && self.environment.controller.correction && !self.policy.recurrent &&
+                !has(self.policy.memory) && !has(self.policy.stateDependentExploration) && self.policy.network in [''auto'',
+                ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations) || self.policy.normalizeObservations)
+                ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) || has(self.environment)
+                && has(self.environment.controller) && self.environment.controller.correction && !self.policy.recurrent &&
+                !has(self.policy.memory) && !has(self.policy.stateDependentExploration) ? false : has(self.environment) &&
+                self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
                 ? false : true) == (has(oldSelf.algorithm) ? oldSelf.algorithm in [''GALA-PPO''] : has(oldSelf.trainer) ?
-                false : (has(oldSelf.experience) && size(oldSelf.experience) > 0) || (has(oldSelf.hyperparameters.hindsight)
-                && oldSelf.hyperparameters.hindsight) || has(oldSelf.hyperparameters.bufferSteps) || has(oldSelf.hyperparameters.gradientStepsPerStep)
-                ? false : has(oldSelf.environment) && oldSelf.environment.id != ''Blackjack'' && oldSelf.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
-                ? false : true) && (has(self.algorithm) ? self.algorithm in [''GALA-SAC''] : has(self.trainer) ? false : (has(self.experience)
-                && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight) ||
-                has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? true : false) ==
-                (has(oldSelf.algorithm) ? oldSelf.algorithm in [''GALA-SAC''] : has(oldSelf.trainer) ? false : (has(oldSelf.experience)
+                false : has(oldSelf.environment) && has(oldSelf.environment.controller) && oldSelf.environment.controller.correction
+                && !oldSelf.policy.recurrent && !has(oldSelf.policy.memory) && !has(oldSelf.policy.stateDependentExploration)
+                && oldSelf.policy.network in [''auto'', ''mlp''] && !has(oldSelf.policy.critic) && (!has(oldSelf.policy.normalizeObservations)
+                || oldSelf.policy.normalizeObservations) ? false : (has(oldSelf.experience) && size(oldSelf.experience) >
+                0) || (has(oldSelf.hyperparameters.hindsight) && oldSelf.hyperparameters.hindsight) || has(oldSelf.hyperparameters.bufferSteps)
+                || has(oldSelf.hyperparameters.gradientStepsPerStep) || has(oldSelf.environment) && has(oldSelf.environment.controller)
+                && oldSelf.environment.controller.correction && !oldSelf.policy.recurrent && !has(oldSelf.policy.memory) &&
+                !has(oldSelf.policy.stateDependentExploration) ? false : has(oldSelf.environment) && oldSelf.environment.id
+                != ''Blackjack'' && oldSelf.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
+                ? false : true) && (has(self.algorithm) ? self.algorithm in [''GALA-SAC''] : has(self.trainer) ? false : has(self.environment)
+                && has(self.environment.controller) && self.environment.controller.correction && !self.policy.recurrent &&
+                !has(self.policy.memory) && !has(self.policy.stateDependentExploration) && self.policy.network in [''auto'',
+                ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations) || self.policy.normalizeObservations)
+                ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) || has(self.environment)
+                && has(self.environment.controller) && self.environment.controller.correction && !self.policy.recurrent &&
+                !has(self.policy.memory) && !has(self.policy.stateDependentExploration) ? true : false) == (has(oldSelf.algorithm)
+                ? oldSelf.algorithm in [''GALA-SAC''] : has(oldSelf.trainer) ? false : has(oldSelf.environment) && has(oldSelf.environment.controller)
+                && oldSelf.environment.controller.correction && !oldSelf.policy.recurrent && !has(oldSelf.policy.memory) &&
+                !has(oldSelf.policy.stateDependentExploration) && oldSelf.policy.network in [''auto'', ''mlp''] && !has(oldSelf.policy.critic)
+                && (!has(oldSelf.policy.normalizeObservations) || oldSelf.policy.normalizeObservations) ? false : (has(oldSelf.experience)
                 && size(oldSelf.experience) > 0) || (has(oldSelf.hyperparameters.hindsight) && oldSelf.hyperparameters.hindsight)
-                || has(oldSelf.hyperparameters.bufferSteps) || has(oldSelf.hyperparameters.gradientStepsPerStep) ? true :
-                false) && (has(self.algorithm) ? self.algorithm in [''GALA-MB''] : false) == (has(oldSelf.algorithm) ? oldSelf.algorithm
-                in [''GALA-MB''] : false) && (has(self.algorithm) ? self.algorithm in [''GALA''] : has(self.trainer) ? true
-                : false) == (has(oldSelf.algorithm) ? oldSelf.algorithm in [''GALA''] : has(oldSelf.trainer) ? true : false)'
+                || has(oldSelf.hyperparameters.bufferSteps) || has(oldSelf.hyperparameters.gradientStepsPerStep) || has(oldSelf.environment)
+                && has(oldSelf.environment.controller) && oldSelf.environment.controller.correction && !oldSelf.policy.recurrent
+                && !has(oldSelf.policy.memory) && !has(oldSelf.policy.stateDependentExploration) ? true : false) && (has(self.algorithm)
+                ? self.algorithm in [''GALA-MB''] : has(self.trainer) ? false : has(self.environment) && has(self.environment.controller)
+                && self.environment.controller.correction && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration)
+                && self.policy.network in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations)
+                || self.policy.normalizeObservations) ? true : false) == (has(oldSelf.algorithm) ? oldSelf.algorithm in [''GALA-MB'']
+                : has(oldSelf.trainer) ? false : has(oldSelf.environment) && has(oldSelf.environment.controller) && oldSelf.environment.controller.correction
+                && !oldSelf.policy.recurrent && !has(oldSelf.policy.memory) && !has(oldSelf.policy.stateDependentExploration)
+                && oldSelf.policy.network in [''auto'', ''mlp''] && !has(oldSelf.policy.critic) && (!has(oldSelf.policy.normalizeObservations)
+                || oldSelf.policy.normalizeObservations) ? true : false) && (has(self.algorithm) ? self.algorithm in [''GALA'']
+                : has(self.trainer) ? true : false) == (has(oldSelf.algorithm) ? oldSelf.algorithm in [''GALA''] : has(oldSelf.trainer)
+                ? true : false)'
               message: 'is immutable, also where other fields choose it: make a new run with another name to change it'
               fieldPath: .algorithm
             - rule: has(self.environment) == has(oldSelf.environment)
@@ -407,8 +508,9 @@ spec:
                   for bounded continuous actions. GALA-MB: like GALA-SAC, through a learned model of the simulator, for observations
                   without images. GALA: the same with a custom trainer. A2C, PPO: learners average their gradients at every
                   step. A3C: rank 0 is a parameter server that the others push gradients to. IMPALA: rank 0 learns from the
-                  rollouts of the others, its actors. Unset = GALA with a trainer; GALA-SAC with experience, hindsight, bufferSteps
-                  or gradientStepsPerStep; GALA-A2C for Atari; otherwise GALA-PPO.'
+                  rollouts of the others, its actors. Unset = GALA with a trainer; for a correction, the first of GALA-MB,
+                  GALA-SAC and GALA-PPO that can train its policy; GALA-SAC with experience, hindsight, bufferSteps or gradientStepsPerStep;
+                  GALA-A2C for Atari; otherwise GALA-PPO.'
                 type: string
                 enum:
                 - GALA-A2C
@@ -445,7 +547,7 @@ spec:
                     pattern: ^([A-Za-z_][A-Za-z0-9_.]*:)?([A-Za-z0-9_:-]+/)?[A-Za-z0-9_:.-]+$
                   simulators:
                     description: Copies of the environment that each learner has. Unset = its part of totalSimulators, if
-                      the run has that.
+                      the run has that; otherwise 16, and 1 with GALA-MB.
                     type: integer
                     minimum: 1
                     maximum: 65536
@@ -457,10 +559,10 @@ spec:
                     minimum: 1
                     maximum: 65536
                   independent:
-                    description: 'GALA-PPO, GALA-SAC: the simulators step in worker processes, each as soon as it has its
-                      action, and the learner learns meanwhile. false = all step together. PPO needs the rolling window for
-                      it. Unset = true for a new run of several learners with kwargs.vectorization_mode async, and for GALA-SAC
-                      with processes.'
+                    description: 'GALA-PPO, GALA-SAC, GALA-MB: the simulators step in worker processes, each as soon as it
+                      has its action, and the learner learns meanwhile. false = all step together. PPO needs the rolling window
+                      for it. Unset = true for a new run of several learners with kwargs.vectorization_mode async, and for
+                      GALA-SAC and GALA-MB with processes.'
                     type: boolean
                   processes:
                     description: Worker processes over which each learner's simulators are spread, at most one for each. Unset
@@ -616,8 +718,8 @@ spec:
                 maximum: 1024
               totalSteps:
                 description: Environment steps, summed over all learners, after which the run ends. An Atari step is 4 frames.
+                  Unset = 40,000,000; with GALA-MB, 10,000.
                 type: integer
-                default: 40000000
                 minimum: 1
                 maximum: 1000000000000000
               seed:
@@ -1267,8 +1369,8 @@ spec:
                     maxLength: 4096
                     minLength: 1
               experience:
-                description: Recorded steps that fill half of GALA-SAC's minibatches. They do not count towards totalSteps.
-                  A change applies from each learner's next start.
+                description: Recorded steps that fill half of the minibatches of GALA-SAC or GALA-MB. They do not count towards
+                  totalSteps. A change applies from each learner's next start.
                 type: array
                 items:
                   description: An earlier run or a data set, with the observations and actions of this run.
@@ -3842,9 +3944,8 @@ spec:
                     minimum: 1
                     maximum: 1000
                   volume:
-                    description: Volume for checkpoints in a cluster. Unset = inside the pod and lost with it; a replacement
-                      learner then takes its state from a neighbour or from spec.storage. `gala run` keeps checkpoints in
-                      the run's folder.
+                    description: Volume for checkpoints in a cluster. Unset = a claim of 10Gi for each pod, unless the run
+                      has storage. `gala run` keeps checkpoints in the run's folder.
                     type: object
                     x-kubernetes-validations:
                     - rule: '!(has(self.size) && has(self.claimName))'

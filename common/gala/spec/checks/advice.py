@@ -8,7 +8,7 @@ from gala import names
 from gala.algorithms import ALGORITHMS
 from gala.spec.batch import FIELD, derive_batch
 from gala.spec.checks.unused import describe_unused_fields
-from gala.spec.defaults import MIN_DERIVED_ROLLOUT, choose_defaults
+from gala.spec.defaults import DEFAULT_STEPS, MIN_DERIVED_ROLLOUT, choose_defaults
 from gala.spec.learning import DEFAULT_GRADIENT_STEPS, FIRST_STEPS, count_warm_up
 from gala.spec.mode import ModeFacts, choose_mode
 from gala.spec.run import GalaRun, RunSpec
@@ -75,7 +75,7 @@ def _describe_few_updates(spec: RunSpec) -> str:
 def _describe_gradient_steps(spec: RunSpec) -> str:
     ratio = spec.hyperparameters.gradient_steps_per_step or DEFAULT_GRADIENT_STEPS
     steps = f"spec.totalSteps: {spec.total_steps:,} steps"
-    if spec.total_steps == RunSpec.model_fields["total_steps"].default:  # a stored spec always has the field
+    if spec.total_steps == DEFAULT_STEPS:  # a stored spec always has the field
         return f"{steps}, the default, are for Atari and can take {spec.algorithm} days; start with 50,000"
     warm_up = FIRST_STEPS if spec.policy.pretrained and not spec.experience else count_warm_up(spec.total_steps)
     if spec.total_steps <= warm_up:

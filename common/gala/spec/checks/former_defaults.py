@@ -63,9 +63,17 @@ def keep_former_defaults(run: GalaRun, started: RunSpec) -> GalaRun:
 
     Raises: SpecError if the document's other fields do not allow them.
     """
+    if run.spec.environment.corrected and "algorithm" not in run.spec.model_fields_set:
+        run = with_algorithm(run, started.algorithm)
     spec = _keep_former_fields(run, started)
     kept = set(list_unset_fields(spec)).intersection(find_former_defaults(started))
     return run.model_copy(update={"spec": keep_batch_of(set_former_defaults(spec, kept), started)})
+
+
+def with_algorithm(run: GalaRun, algorithm: str) -> GalaRun:
+    """Parse the document again with this algorithm, from which other defaults follow."""
+    document = run.model_dump(mode="json", by_alias=True, exclude_unset=True)
+    return parse(loader.override(document, [f"spec.algorithm={algorithm}"]))
 
 
 def keep_batch_of(spec: RunSpec, started: RunSpec) -> RunSpec:
