@@ -58,7 +58,7 @@ def test_a_chunk_encoded_by_hand_is_what_protobuf_reads(chunk):
 
 
 @given(st.builds(Chunk, u64, u32, u32, st.binary(min_size=1, max_size=300), st.none() | headers))
-def test_a_chunk_that_protobuf_wrote_is_read_without_it(chunk):
+def test_a_chunk_that_protobuf_wrote_is_read(chunk):
     ours = gossip_pb2.Frame.FromString(framing.encode(chunk))
     assert framing.decode(ours.SerializeToString()) == chunk
 
@@ -89,8 +89,7 @@ def test_a_truncated_chunk_is_refused(frame, cut):
         b"\x12",
         b"\x12" + b"\xff" * 20,
         b"\x12\x02\x7a\x05",
-        b"\x12\x03\x7a\x00\x08",  # a payload that is not the end
-        b"\x12\x05\x0d\x00\x00\x00\x00",  # fixed32
+        b"\x12\x03\x7a\x00\x08",  # a field without its value after the payload
         framing.encode(Heartbeat(1, {1024: 1})),
         framing.encode(Heartbeat(1, {1: 2**63})),
         framing.encode(Chunk(1, 0, 1, b"", Header(0, 0, float("nan"), 0.0))),

@@ -2,8 +2,8 @@
 
 A frame's dataclass has the fields of its protobuf message, under the same names. `_READERS` validates some by name.
 
-Parameter chunks are most of the traffic, and copying them takes CPU time from the learner. Their payload therefore
-bypasses protobuf: it is copied once when encoding and not at all when decoding. The bytes remain valid protobuf.
+Parameter chunks are most of the traffic, and copying them takes CPU time from the learner. Protobuf would copy their
+payload three times when encoding, so `join_chunk` appends it. The bytes remain valid protobuf.
 """
 
 from __future__ import annotations
@@ -68,16 +68,13 @@ def encode(frame: Frame) -> bytes:
 
 
 def decode(data: bytes) -> Frame:
-    """Decode one `Frame` message. A chunk's payload is a view into `data`.
-
-    Raises: MessageError unless `data` is exactly one well-formed frame.
-    """
-    if data and data[0] == _CHUNK_TAG:
-        encoded, payload = split_chunk(memoryview(data))
-        head = parse(pb.Chunk(), encoded)
-        header = _read_header(head.header) if head.HasField("header") else None
-        return Chunk(head.version, head.index, head.count, payload, header)
-    frame: Frame = read_frame(pb.Frame, _KINDS, data)
+    """Decode one `Frame` message. Raises: MessageError unless it is well-formed."""
+    message = parse(pb.Frame(), data)
+    if message.HasField("chunk"):
+        chunk = message.chunk
+        header = _read_header(chunk.header) if chunk.HasField("header") else None
+        return Chunk(chunk.version, chunk.index, chunk.count, chunk.payload, header)
+    frame: Frame = read_frame(message, _KINDS)
     return frame
 
 
@@ -130,9 +127,8 @@ def write_frame(message_type: Any, kinds: Mapping[type, str], frame: Any) -> byt
     return bytes(message_type(**{kinds[type(frame)]: list_fields(frame)}).SerializeToString())
 
 
-def read_frame(message_type: Any, kinds: Mapping[type, str], data: bytes) -> Any:
-    """Invert `write_frame`. Raises: MessageError."""
-    message = parse(message_type(), data)
+def read_frame(message: Any, kinds: Mapping[type, str]) -> Any:
+    """Invert `write_frame` for a parsed message. Raises: MessageError."""
     found = message.WhichOneof("kind")
     for kind, name in kinds.items():
         if name == found:
@@ -174,37 +170,6 @@ def join_chunk(tag: int, head: bytes, payload: bytes | memoryview) -> bytes:
     return b"".join((start, prefix, payload))
 
 
-def split_chunk(data: memoryview) -> tuple[bytes, bytes | memoryview]:
-    """Invert `join_chunk`: return (head, payload), with the payload as a view into `data`.
-
-    Raises: MessageError.
-    """
-    size, start = _read_varint(data, 1)
-    if start + size != len(data):
-        raise MessageError("chunk length does not match its length prefix")
-    payload: memoryview | bytes = b""
-    end = position = start
-    while position < len(data):
-        tag, after = _read_varint(data, position)
-        kind = tag & 7
-        if kind == 0:
-            _, after = _read_varint(data, after)
-        elif kind == 2:
-            length, after = _read_varint(data, after)
-            if tag == _PAYLOAD_TAG:
-                if after + length != len(data):
-                    raise MessageError("payload is not the chunk's last field")
-                payload = data[after:]
-            after += length
-        else:
-            raise MessageError("chunk has a field of an unsupported wire type")
-        end = position if tag == _PAYLOAD_TAG else after
-        position = after
-    if position != len(data):
-        raise MessageError("truncated chunk")
-    return bytes(data[start:end]), payload
-
-
 def _varint(value: int) -> bytes:
     out = bytearray()
     while value > 0x7F:
@@ -212,18 +177,6 @@ def _varint(value: int) -> bytes:
         value >>= 7
     out.append(value)
     return bytes(out)
-
-
-def _read_varint(data: memoryview, position: int) -> tuple[int, int]:
-    value = shift = 0
-    while position < len(data) and shift < 64:
-        byte = data[position]
-        position += 1
-        value |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            return value, position
-        shift += 7
-    raise MessageError("unterminated varint")
 
 
 def _read_progress(entries: Any) -> Progress:

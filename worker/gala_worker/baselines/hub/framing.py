@@ -1,7 +1,4 @@
-"""Protobuf encoding and decoding of hub frames, and the hub's `Wire`.
-
-A payload is copied once when encoding and not at all when decoding.
-"""
+"""Protobuf encoding and decoding of hub frames, and the hub's `Wire`."""
 
 from __future__ import annotations
 
@@ -31,8 +28,6 @@ pb: Any = hub_pb2
 """The generated module, untyped: incoming values are validated here."""
 
 _LENGTH_DELIMITED: Final = 2
-_TAGS: Final = {kind << 3 | _LENGTH_DELIMITED: kind for kind in ChunkKind}
-"""The kind of chunk, by the first byte of its frame."""
 _KINDS: Final[Mapping[type, str]] = {
     HubHello: "hello",
     HubWelcome: "welcome",
@@ -55,14 +50,12 @@ def encode(frame: HubFrame) -> bytes:
 
 
 def decode(data: bytes) -> HubFrame:
-    """Decode one `HubFrame` message. A chunk's payload is a view into `data`.
-
-    Raises: MessageError unless `data` is exactly one well-formed frame.
-    """
-    kind = _TAGS.get(data[0]) if data else None
-    if kind is not None:
-        return _decode_chunk(kind, memoryview(data))
-    frame: HubFrame = framing.read_frame(pb.HubFrame, _KINDS, data)
+    """Decode one `HubFrame` message. Raises: MessageError unless it is well-formed."""
+    message = framing.parse(pb.HubFrame(), data)
+    for kind in ChunkKind:
+        if message.HasField(name := kind.name.lower()):
+            return _read_chunk(kind, getattr(message, name))
+    frame: HubFrame = framing.read_frame(message, _KINDS)
     if isinstance(frame, HubWelcome) and len(frame.held) > MAX_UNPROCESSED:
         raise MessageError(f"welcome lists {len(frame.held)} contributions held; the limit is {MAX_UNPROCESSED}")
     return frame
@@ -71,10 +64,8 @@ def decode(data: bytes) -> HubFrame:
 WIRE: Final = Wire("gala.wire.v1.Hub", "Attend", encode, decode, serves_state=False)
 
 
-def _decode_chunk(kind: ChunkKind, data: memoryview) -> HubChunk:
-    encoded, payload = framing.split_chunk(data)
-    head = framing.parse(pb.HubChunk(), encoded)
-    header = framing.read_fields(HubHeader, head.header) if head.HasField("header") else None
+def _read_chunk(kind: ChunkKind, chunk: Any) -> HubChunk:
+    header = framing.read_fields(HubHeader, chunk.header) if chunk.HasField("header") else None
     if header and max(header.version, header.steps) >= COUNT_LIMIT:
         raise MessageError("message version or step count is out of range")
-    return HubChunk(head.serial, head.index, head.count, payload, header, kind=kind)
+    return HubChunk(chunk.serial, chunk.index, chunk.count, chunk.payload, header, kind=kind)

@@ -19,7 +19,7 @@ MAX_UNPROCESSED: Final = 2
 
 
 class ChunkKind(enum.IntEnum):
-    """The type of message that a chunk belongs to. Values are the field numbers in hub.proto."""
+    """The type of message that a chunk belongs to. Names and values are those of its field in hub.proto."""
 
     CONTRIBUTION = 1
     PARAMETERS = 2
