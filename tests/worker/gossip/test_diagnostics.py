@@ -1,9 +1,8 @@
-"""Diagnostics recording: the report can read it back, and it never blocks training."""
+"""Diagnostics recording: the report can read it back, and a disk error does not stop training."""
 
 from __future__ import annotations
 
 import logging
-import threading
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -96,19 +95,11 @@ def test_the_interval_doubles_when_there_are_too_many_snapshots(tmp_path: Path) 
     for version in range(1, 41):
         diagnostics.update(version, 0.1, None)
         if diagnostics.is_due(version):
-            drained(diagnostics)
             diagnostics.snapshot(version, vector(version), vector(0.0))
     diagnostics.close()
     directory = tmp_path / "learner-0" / names.DIRECTORY
     assert diagnostics._interval == 16
     assert snapshots(directory) == [16, 32]
-
-
-def drained(diagnostics: DiagnosticsRecorder) -> None:
-    """Wait until the writer thread is idle, so that no snapshot is dropped."""
-    done = threading.Event()
-    diagnostics._jobs.put(done.set)
-    assert done.wait(10)
 
 
 def test_a_restart_adds_a_trace_and_shares_the_snapshot_limit(tmp_path: Path) -> None:
@@ -118,7 +109,6 @@ def test_a_restart_adds_a_trace_and_shares_the_snapshot_limit(tmp_path: Path) ->
         for version in range(first + 1, first + 7):
             diagnostics.update(version, 0.1, None)
             if diagnostics.is_due(version):
-                drained(diagnostics)
                 diagnostics.snapshot(version, vector(version), vector(1.0))
         diagnostics.close()
     traces = read_traces(read_run(tmp_path))[0]
@@ -159,41 +149,19 @@ def test_push_sum_weights_are_not_made_up(tmp_path: Path) -> None:
     assert np.isnan(trace.mixed[0][0].weight)
 
 
-def test_a_disk_error_is_logged_and_does_not_stop_training(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_disk_error_is_logged_once_and_ends_the_trace(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     diagnostics = recorder(tmp_path, every=1)
     diagnostics.start(0, vector(0.0))
-    drained(diagnostics)
-    directory = tmp_path / "learner-0" / names.DIRECTORY
-    (directory / names.start_file(7)).unlink()
-    trace = directory / names.trace_file(7)
-    trace.unlink(missing_ok=True)
-    trace.mkdir()  # nothing can be appended to it
+    obstacle = tmp_path / "learner-0" / names.DIRECTORY / names.snapshot_file(7, 2)
+    obstacle.mkdir()  # no file can replace it
     with caplog.at_level(logging.WARNING):
-        for version in range(1, 4):
-            diagnostics.update(version, 0.1, None)
-            diagnostics._next_write = 0.0
-            drained(diagnostics)
-        diagnostics.close()
-    assert "cannot write diagnostics" in caplog.text
-
-
-def test_a_hung_disk_drops_snapshots_without_blocking_the_learner(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    diagnostics = recorder(tmp_path, every=1)
-    diagnostics.start(0, vector(0.0))
-    answers = threading.Event()
-    diagnostics._jobs.put(lambda: bool(answers.wait(30)))
-    with caplog.at_level(logging.WARNING):
-        for version in range(1, 20):
+        for version in range(1, 5):
             diagnostics.update(version, 0.1, None)
             diagnostics.snapshot(version, vector(version), vector(version))
-    assert "dropped the diagnostics snapshot" in caplog.text
-    answers.set()
-    diagnostics.close()
+    obstacle.rmdir()
+    assert caplog.text.count("cannot write diagnostics") == 1
     (trace,) = read_traces(read_run(tmp_path))[0]
-    assert len(trace.norms) == 19  # the trace is complete
-    assert 0 < len(trace.snapshots) < 19
+    assert (len(trace.norms), list(trace.snapshots)) == (2, [1])
 
 
 def test_a_run_without_diagnostics_has_none(tmp_path: Path) -> None:
