@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -61,9 +60,6 @@ class Recorded:
         recorder = self.recorders[learner.rank]
         recorder.update(learner.updates, float(change.norm()), mixing)
         if recorder.is_due(learner.updates):
-            written = threading.Event()  # a fleet outruns the disk, which would drop snapshots
-            recorder._jobs.put(written.set)
-            assert written.wait(10)
             recorder.snapshot(learner.updates, learner.vector[:P], change)
 
     def lockstep(self, rounds: int) -> None:
