@@ -79,7 +79,6 @@ def test_an_environment_whose_close_hangs_times_out(
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore::UserWarning")  # Gymnasium reports a subprocess's error as a warning
 @pytest.mark.parametrize("mode", ["sync", "async"])
 def test_an_environment_that_ends_its_process_is_an_error_that_names_it(
     make: Make, mode: str, caplog: pytest.LogCaptureFixture
@@ -99,12 +98,11 @@ def test_an_environment_that_ends_its_process_is_an_error_that_names_it(
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "expected"),
-    [("raise", r"Failure: no such level at 50 % \(.*toy_environments.py:"), ("die", "a simulator's process died")],
+    [("raise", r"Failure: no such level at 50 % \(.*toy_environments.py:"), ("die", "[12] was killed by SIGKILL")],
 )
 def test_a_simulator_that_fails_in_a_subprocess_reports_the_cause_and_does_not_hang(
-    make: Make, monkeypatch: pytest.MonkeyPatch, how: str, expected: str
+    make: Make, how: str, expected: str
 ) -> None:
-    monkeypatch.setattr(registry, "CLOSE_SECONDS", 0.5)
     gymnasium.register("GalaFailing-v0", entry_point=Failing)
     simulators = make("GalaFailing-v0", num=3, vectorization_mode="async", how=how)
     simulators.reset(0)

@@ -165,7 +165,6 @@ def check_environment(
     subject = f"spec.environment: {environment.id}"
     if is_played and environment.controller is not None:
         subject = f"spec.environment.controller: {environment.id} under {environment.controller.id}"
-    environment = environment.in_sync_mode()  # an exception's location would be lost in a subprocess
     attempts = 1 if has_vector_entry(environment, seed) else ATTEMPTS  # a process may be able to create only one scene
     has_stepped = False
 

@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import math
+from typing import Any, Final
+
 from gala.errors import SimulatorError
 from gala.spec import Environment
 from gala_worker.environments import vector
 from gala_worker.environments.atari import atari_ids
 from gala_worker.environments.atari import simulators as atari
 from gala_worker.environments.base import Simulators
+from gala_worker.environments.creation.registry import find_evaluation_index
+from gala_worker.environments.pool.process import Limits
+from gala_worker.environments.pool.simulators import PooledSimulators
+
+_UNSUPERVISED: Final = Limits(step_seconds=math.inf, start_seconds=math.inf, max_restarts=0, waits=False)
 
 
 def is_native_atari(environment: Environment) -> bool:
@@ -33,6 +41,7 @@ def make_simulators(
     Args:
         environment: a run's `spec.environment`.
         num: at least 1. A learner passes `environment.simulators`. It is B, except in games of several agents.
+            Several `async` ones get a process each, which is not restarted.
         threads: emulator threads, at least 1. Always passed on, because ale-py's default counts the machine's cores
             and ignores a container's CPU quota.
         for_evaluation: play full episodes. The preset still applies, but a lost life does not end an episode. Each
@@ -56,6 +65,10 @@ def make_simulators(
                 "remove it, or list the game's wrappers in spec.environment.wrappers"
             )
         return atari.AtariSimulators(environment, num, threads=threads, for_evaluation=for_evaluation)
+    if environment.is_async and num > 1:
+        first_index = find_evaluation_index(environment) if first_index is None else first_index
+        options: dict[str, Any] = {"raw": raw, "resets_at_once": resets_at_once, "keeps_last": keeps_last}
+        return PooledSimulators(environment, _UNSUPERVISED, num=num, seed=seed or 0, first_index=first_index, **options)
     return vector.VectorSimulators(
         environment,
         num,

@@ -17,7 +17,6 @@ from gala_worker.environments.atari import atari_ids
 from gala_worker.environments.atari import simulators as atari
 from gala_worker.environments.attributes import iter_layers
 from gala_worker.environments.base import Flags, Observations, Transition
-from gala_worker.environments.creation.registry import MODE_KEY
 from gala_worker.environments.factory import is_native_atari
 from gala_worker.environments.spaces.tensors import to_host
 from gala_worker.environments.vector import VectorSimulators
@@ -85,8 +84,6 @@ class _RenderedVector(VectorSimulators):
         os.environ.setdefault("SDL_VIDEODRIVER", "dummy")
         os.environ.setdefault("SDL_NO_SIGNAL_HANDLERS", "1")  # otherwise SDL catches SIGTERM and the process ignores it
         kwargs = environment.kwargs | ({"render_mode": "rgb_array"} if passes_mode else {})
-        if kwargs.get(MODE_KEY) == "async":
-            kwargs[MODE_KEY] = "sync"
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", ".*not in the possible render_modes")  # observations are the fallback
             super().__init__(environment.model_copy(update={"kwargs": kwargs}), 1, seed=0, raw=raw)

@@ -57,9 +57,8 @@ def make_evaluation_simulators(spec: RunSpec, episodes: int, *, batch_size: int 
     Raises:
         SimulatorError: the environment cannot be made.
     """
-    environment = spec.evaluation_environment
     return make_simulators(
-        environment.in_sync_mode() if environment.controller and episodes == 1 else environment,  # it may have to play
+        spec.evaluation_environment,
         count_simulators(episodes),
         for_evaluation=True,
         seed=spec.seed,

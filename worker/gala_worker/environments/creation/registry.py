@@ -18,12 +18,12 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
-from multiprocessing import resource_tracker, util
+from multiprocessing import util
 from typing import Any, Final
 
 import gymnasium
 from gymnasium.envs.registration import EnvSpec
-from gymnasium.vector import AsyncVectorEnv, AutoresetMode, VectorEnv
+from gymnasium.vector import AutoresetMode, VectorEnv
 
 from gala import names
 from gala.errors import SimulatorError, describe_exception
@@ -41,16 +41,15 @@ from gala_worker.environments.creation.lookup import find_spec, list_parameters,
 from gala_worker.environments.creation.normalisers import bypass_normalisers
 from gala_worker.environments.creation.redraw import Redraw
 from gala_worker.environments.creation.serial import SerialVectorEnv
-from gala_worker.environments.creation.single import SafeEnvWrapper as SafeEnvWrapper
-from gala_worker.environments.creation.single import SubprocessEnvWrapper as SubprocessEnvWrapper
 from gala_worker.environments.creation.single import (
+    SafeEnvWrapper,
     apply_wrappers,
     check_spaces,
     complete_reset_signatures,
     create_environment,
     list_wrappers,
+    suppress_close_errors,
 )
-from gala_worker.environments.creation.single import suppress_close_errors as suppress_close_errors
 from gala_worker.environments.infos import InfoTally
 from gala_worker.system.notices import notify
 from gala_worker.system.user_code import debugging, fork_safety
@@ -59,7 +58,7 @@ from gala_worker.system.user_code.seeding import seed_global_rngs
 log = logging.getLogger(__name__)
 
 CLOSE_SECONDS: Final = 5.0
-"""Timeout for simulator subprocesses to respond when they are closed in the middle of a step."""
+"""Timeout for a simulator process to respond when it is closed in the middle of a step."""
 TOTAL_CLOSE_SECONDS: Final = 20.0
 """Timeout for closing all simulators of a vector environment."""
 MODE_KEY: Final = "vectorization_mode"
@@ -67,19 +66,6 @@ DENSE_INDEX: Final = "dense_simulator_index"
 LOCAL_INDEX: Final = "local_simulator_index"
 MAX_SOCKET_FOLDER: Final = 70
 """A socket's path has at most 103 bytes on macOS and 107 on Linux, and multiprocessing appends 32."""
-
-
-class SafeAsyncVectorEnv(AsyncVectorEnv):
-    """An AsyncVectorEnv that reports a dead subprocess and does not wait for it indefinitely."""
-
-    def step(self, actions: Any) -> Any:
-        try:
-            return super().step(actions)
-        except (EOFError, ConnectionError) as error:
-            raise RuntimeError("a simulator's process died; check whether it ran out of memory") from error
-
-    def close(self, **options: Any) -> None:
-        super().close(**{"timeout": CLOSE_SECONDS, **options})
 
 
 @contextmanager
@@ -115,7 +101,7 @@ def make_vector_env(
     first_index: int = 0,
     batch_size: int | None = None,
 ) -> VectorEnv[Any, Any, Any]:
-    """Create a vector environment of `num` simulators in the spec's `vectorization_mode`.
+    """Create a vector environment of `num` simulators in this process, even if they are `async`.
 
     Args:
         seed: the process-wide RNGs are seeded with `seed + i` before simulator i is created.
@@ -141,7 +127,7 @@ def make_vector_env(
             f"spec.environment.wrappers[{found[0][0]}]: {found[0][1].__name__} wraps vector environments, but "
             f"{environment.id} is created as single environments; use the wrapper of that name in gymnasium.wrappers"
         )
-    recipe = _Recipe(environment, spec, is_native, seed, masks, os.getpid(), first_index)
+    recipe = _Recipe(environment, spec, is_native, seed, masks, first_index)
     reason = ""
     if mode == "vector_entry_point":
         with _translate_creation_errors(environment):
@@ -151,18 +137,7 @@ def make_vector_env(
             reason = f"{batched}, so it runs as {num} vector environments of one simulator each"
             notify(f"{environment.id} {reason}, which is slower", source=log.name)
     with _translate_creation_errors(environment, reason and f"; it {reason}"):
-        if mode != "async":
-            return _split_games(_make_sync(recipe, num))
-        # A subprocess imports the user's module itself, since what a module registers may not be picklable.
-        recipe.spec = None if ":" in environment.id else spec
-        makers = [partial(recipe.make, SubprocessEnvWrapper, index) for index in range(num)]
-        made = SafeAsyncVectorEnv(makers, context=prepare_start_method())
-        # The wrapper logs errors already, and Gymnasium's logger fails on messages that contain a %.
-        gymnasium.logger.min_level = logging.CRITICAL
-        return _split_games(made)
-
-
-def _split_games(env: VectorEnv[Any, Any, Any]) -> VectorEnv[Any, Any, Any]:
+        env = _make_sync(recipe, num)
     return AgentRows(env) if isinstance(env.single_observation_space, GameSpace) else env
 
 
@@ -295,23 +270,19 @@ def _get_constructor_kwargs(environment: Environment) -> dict[str, Any]:
 
 @dataclass
 class _Recipe:
-    """The arguments for creating single environments, in this process or in a subprocess."""
+    """The arguments for creating single environments."""
 
     environment: Environment
-    spec: EnvSpec | None
-    """None: look it up by its id."""
+    spec: EnvSpec
     is_native: bool
     seed: int | None
     masks: bool
-    parent: int
-    """The id of the process that creates the vector environment."""
     first_index: int
 
     def make_batched(self, num: int) -> SafeVectorEnv | str:
         """Return the user's vector environment of `num` simulators, or else why each needs a separate one."""
         environment, spec = self.environment, self.spec
-        assert spec is not None
-        kwargs = self._prepare(spec, spec.vector_entry_point, 0)
+        kwargs = self._prepare(spec.vector_entry_point, 0)
         if found := list_wrappers(environment, vector=False):
             return f"has spec.environment.wrappers[{found[0][0]}], which is no VectorWrapper"
         if environment.corrected:
@@ -332,13 +303,10 @@ class _Recipe:
             unused.pop_all()
         return batched
 
-    def make(self, guard: type[SafeEnvWrapper], index: int) -> gymnasium.Env[Any, Any]:
+    def make(self, index: int) -> gymnasium.Env[Any, Any]:
         """Create simulator `index` with all its wrappers."""
-        environment = self.environment
-        spec = self.spec or find_spec(environment.id)
-        kwargs = self._prepare(spec, spec.vector_entry_point if self.is_native else spec.entry_point, index)
-        # AsyncVectorEnv creates simulator 0 twice, first in the parent and only to read its spaces.
-        warns = index == 0 and (guard is SafeEnvWrapper or os.getpid() != self.parent)
+        environment, spec, warns = self.environment, self.spec, index == 0
+        kwargs = self._prepare(spec.vector_entry_point if self.is_native else spec.entry_point, index)
 
         def create() -> gymnasium.Env[Any, Any]:
             env = _create_wrapped(environment, spec, kwargs, is_native=self.is_native, warns=warns)
@@ -356,12 +324,12 @@ class _Recipe:
         redraw = Redraw(environment.id, None if self.seed is None else self.seed + index)
         env = redraw.attempt(create, create)
         with _closing_on_refusal(env, environment.id):
+            options: dict[str, Any] = {"tally": InfoTally(1, environment), "masks": self.masks, "warns": warns}
             if isinstance(getattr(env, "observation_space", None), GameSpace):  # it reads its agents' infos itself
-                return guard(env, environment.id, masks=False, warns=False, restart=(redraw, create))
-            tally = InfoTally(1, environment)
-            return guard(env, environment.id, tally=tally, masks=self.masks, warns=warns, restart=(redraw, create))
+                options = {"masks": False, "warns": False}
+            return SafeEnvWrapper(env, environment.id, restart=(redraw, create), **options)
 
-    def _prepare(self, spec: EnvSpec, entry_point: Any, index: int) -> dict[str, Any]:
+    def _prepare(self, entry_point: Any, index: int) -> dict[str, Any]:
         """Seed the global RNGs for instance `index`, and return the kwargs with those that its constructor asks for."""
         if self.seed is not None:
             seed_global_rngs(self.seed + index)
@@ -372,7 +340,7 @@ class _Recipe:
             LOCAL_INDEX: _to_local_index(dense),
             "simulator_seed": (self.seed or 0) + index,
         }
-        asked = set(list_parameters(load_creator(entry_point))) - spec.kwargs.keys()
+        asked = set(list_parameters(load_creator(entry_point))) - self.spec.kwargs.keys()
         return {key: offered[key] for key in offered.keys() & asked} | _get_constructor_kwargs(self.environment)
 
 
@@ -404,7 +372,7 @@ def _make_sync(recipe: _Recipe, num: int) -> VectorEnv[Any, Any, Any]:
     made: list[gymnasium.Env[Any, Any]] = []
 
     def make_next() -> gymnasium.Env[Any, Any]:
-        made.append(recipe.make(SafeEnvWrapper, len(made)))
+        made.append(recipe.make(len(made)))
         return made[-1]
 
     try:
@@ -425,13 +393,6 @@ def prepare_start_method() -> str:
         return "fork"
     multiprocessing.set_forkserver_preload(["torch", "gala_worker.environments.pool.worker"])
     _choose_socket_folder()
-    # The tracker removes semaphores after the worker has exited. Its warning about that would follow the worker's last
-    # line of stderr, which launchers report as the reason for the exit.
-    sys.warnoptions.append("ignore:resource_tracker")
-    try:
-        resource_tracker.ensure_running()
-    finally:
-        sys.warnoptions.pop()
     return "forkserver"
 
 

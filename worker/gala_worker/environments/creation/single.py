@@ -16,7 +16,7 @@ import numpy as np
 from gymnasium.envs.registration import EnvSpec
 from gymnasium.vector import VectorEnv, VectorWrapper
 
-from gala.errors import GalaError, SimulatorError, describe_exception
+from gala.errors import SimulatorError, describe_exception
 from gala.spec import Environment
 from gala_worker.environments.attributes import find_owner
 from gala_worker.environments.creation.conformance import ObservationChecker, conform_last, report_text_entries
@@ -302,28 +302,6 @@ class SafeEnvWrapper(gymnasium.Wrapper[Any, Any, Any, Any]):
 
     def _old_api_error(self, problem: str) -> SimulatorError:
         return SimulatorError(f"{self._id} follows the old Gym API, not Gymnasium's: {problem}; {_NEW_API}")
-
-
-class SubprocessEnvWrapper(SafeEnvWrapper):
-    """The wrapper in a subprocess. It sends errors as text, because custom exceptions may not be picklable."""
-
-    def reset(self, **options: Any) -> tuple[Any, dict[str, Any]]:
-        with self._errors_as_text():
-            return super().reset(**options)
-
-    def step(self, action: Any) -> tuple[Any, Any, bool, bool, dict[str, Any]]:
-        with self._errors_as_text():
-            return super().step(action)
-
-    @contextmanager
-    def _errors_as_text(self) -> Iterator[None]:
-        try:
-            yield
-        except GalaError:
-            raise
-        except Exception as error:  # a custom environment can raise anything
-            log.exception("%s failed", self._id)
-            raise RuntimeError(describe_exception(error)) from None
 
 
 def _seed_spaces(env: gymnasium.Env[Any, Any], seed: int) -> None:

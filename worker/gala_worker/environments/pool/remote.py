@@ -35,9 +35,7 @@ class RemoteSimulator(WithoutAttributes):
         self._spec, self._environment, self._raw = spec, environment, raw
         self._make = partial(create, import_seed=spec.seed, num=1, first_index=index, raw=raw)
         self.supervisor = PoolSupervisor(limits, threads=environment.threads_per_process)
-        self._process = self.supervisor.add(
-            range(index, index + 1), partial(self._make, environment.in_sync_mode()), seed
-        )
+        self._process = self.supervisor.add(range(index, index + 1), partial(self._make, environment), seed)
         self._episodes: list[Episode] = []
         self.waiting: Callable[[], AbstractContextManager[object]] = nullcontext
         """Returns the context in which it waits for its process."""
@@ -48,7 +46,7 @@ class RemoteSimulator(WithoutAttributes):
         if (environment := spec.evaluation_environment) != self._environment:
             self.stop()
             self._environment = environment
-            self._process.make = partial(self._make, environment.in_sync_mode())
+            self._process.make = partial(self._make, environment)
         if task is not None:  # tasks of different pods have the same kwargs if they take only the local index
             self._process.first_seed = self._task_seed + task
             self._process.simulators = range(task, task + 1)  # its name in messages

@@ -89,6 +89,7 @@ class PooledSimulators:
         *,
         seed: int,
         first_index: int,
+        num: int | None = None,
         import_seed: int | None = None,
         raw: bool = False,
         resets_at_once: bool = False,
@@ -100,11 +101,11 @@ class PooledSimulators:
 
         Args:
             seed, first_index, raw, resets_at_once, keeps_last: see `factory.make_simulators`.
+            num: replaces both numbers.
             import_seed: replaces `seed` while the user's module is imported.
         """
         import_seed = seed if import_seed is None else import_seed
-        self._id, num, count = environment.id, environment.simulators, environment.num_processes
-        environment = environment.in_sync_mode()
+        self._id, num, count = environment.id, num or environment.simulators, num or environment.num_processes
         # This also imports the user's module, whose memory the forks then share.
         if has_vector_entry(environment, import_seed) and environment.processes is None:
             count = 1
@@ -238,6 +239,8 @@ class PooledSimulators:
         while not self._finished or any(each.is_stepping and not each.process.is_lost for each in members):
             self._supervisor.poll(CHECK_SECONDS)
         if len(self._finished) < len(members):
+            if not self._supervisor.limits.max_restarts:  # this step raises the failure, and not a later one
+                self._supervisor.wait_until_idle()
             for member in members:
                 self._end_step(member)
         return self._take()[1]
