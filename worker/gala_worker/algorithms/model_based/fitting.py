@@ -58,16 +58,19 @@ class Examples(NamedTuple):
 
 
 def follow_scales(world: World, segments: Segments, actuator: Actuator) -> None:
-    """Move the model's units towards those of the segments' first steps."""
+    """Move the model's units towards those of the segments' first steps.
+
+    The unit of sparse rewards is that of the few that deviate. In a smaller one they would lie far out on the `asinh`,
+    and a blurred boundary between two rewarded choices would seem worse than both.
+    """
     states, following, outputs, rewards, _, _, known, _ = (each[1] for each in segments)
     squares = ((following - states).square() * known[:, None]).sum(0) / known.sum().clamp(min=1)
     effort = actuator.apply(states, actuator.compute_change(outputs))
     deviations = rewards - (median := rewards.median())
     cap = USUAL_FACTOR * torch.where(deviations == 0, torch.nan, deviations.abs()).nanmedian()
     deviations = deviations.clamp(-cap, cap)  # NaN if all rewards are equal
-    size = torch.where(
-        cap > 0, deviations.abs().mean(), torch.where(median == 0, world.scales.reward_size, median.abs())
-    )
+    size = deviations.abs().mean() / (2 * (deviations != 0).float().mean()).clamp(max=1)
+    size = torch.where(cap > 0, size, torch.where(median == 0, world.scales.reward_size, median.abs()))
     sizes = (each.clamp(min=MIN_SIZE) for each in (squares.sqrt(), effort.std(0)))
     own = Scales(next(sizes), effort.mean(0), next(sizes), median + deviations.mean().nan_to_num(), size)
     rate = torch.where(world.scales.change_size.any(), SCALE_RATE, 1.0)
