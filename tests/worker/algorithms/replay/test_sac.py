@@ -138,9 +138,10 @@ def test_gradient_steps_follow_the_formulas(name, excesses, pulls, entropy, monk
 @pytest.mark.parametrize("name", ["tanh", "relu", "one layer"])
 def test_the_hand_written_gradient_equals_autograds(name):
     policy, flat, update = make_learner(POLICIES[name])
+    update.cooling = 0.3
     losses, expected = update.differentiate(make_batch(1)), flat.gradient.clone()
     flat.gradient.fill_(torch.nan)
-    found = mlp_gradient.MlpGradient(policy, flat, update.curve).differentiate(make_batch(1), -1.0)
+    found = mlp_gradient.MlpGradient(policy, flat, update.curve).differentiate(make_batch(1), -1.0, None, 0.3)
     torch.testing.assert_close(found, losses)
     torch.testing.assert_close(flat.gradient, expected, atol=2e-5, rtol=1e-4)
 

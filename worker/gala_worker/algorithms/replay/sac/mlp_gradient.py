@@ -119,12 +119,12 @@ class MlpGradient:
         self._critics = _CriticPass(self._online, n, d)
 
     @torch.no_grad()
-    def differentiate(self, batch: Minibatch, target_entropy: float, pull: float | None = None) -> Losses:
+    def differentiate(self, batch: Minibatch, target_entropy: float, pull: float | None, cooling: float) -> Losses:
         """See `SAC.differentiate`. The next call overwrites the result."""
         if len(batch.actions) != self._size:
             self._allocate(batch)
         n, critics, losses = self._size, self._critics, self._losses
-        temperature = torch.exp(self._log_temperature, out=self._temperature)
+        temperature = torch.exp(self._log_temperature, out=self._temperature).mul_(cooling)
         features, next_features = batch.critic_inputs.chunk(2)
         self._act(batch)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Final, SupportsFloat
@@ -76,8 +77,8 @@ class SacRule:
             self.sac.pull = pull.weight
         if self._hyper.target_entropy is None and self._hyper.learning_rate_schedule == "settling":
             # A noisy policy keeps its distance from a limit, and its greedy action would keep it too.
-            left, settled = learning_rate / self._hyper.learning_rate, SETTLED_TARGET_ENTROPY
-            self.sac.target_entropy = settled + left * (DEFAULT_TARGET_ENTROPY - settled)
+            fall = (1 - learning_rate / self._hyper.learning_rate) * (DEFAULT_TARGET_ENTROPY - SETTLED_TARGET_ENTROPY)
+            self.sac.target_entropy, self.sac.cooling = DEFAULT_TARGET_ENTROPY - fall, math.exp(-2 * fall)
         self._losses = self.sac.step(self.take_minibatch(experience), learning_rate, rate_factor)
 
     def finish_steps(self, experience: Experience) -> list[float]:
@@ -113,7 +114,7 @@ class SacRule:
     def record(self) -> dict[str, SupportsFloat]:
         """Return the last step's losses, and the temperature."""
         critic, actor, entropy = (each.clone() for each in self._losses)
-        temperature = self.policy.critics.log_temperature.detach().exp()
+        temperature = self.policy.critics.log_temperature.detach().exp() * self.sac.cooling
         return {"policyLoss": actor, "valueLoss": critic, "entropy": entropy, "temperature": temperature}
 
     def note_parameters(self) -> None:

@@ -42,6 +42,8 @@ class SAC:
         self.curve = ValueCurve()
         self.target_entropy = DEFAULT_TARGET_ENTROPY if hyper.target_entropy is None else hyper.target_entropy
         """For each dimension of an action. It may change between steps."""
+        self.cooling = 1.0
+        """A factor on the learned temperature, whose own steps could not follow a quickly falling target."""
         self._target, self._online = policy.critics.target, [each.detach() for each in policy.critics.online]
         self.optimizer = Adam(flat.trainable, epsilon=hyper.adam_epsilon)
         trunks = tuple(f"{name}." for name in ("trunk", "critic_trunk") if type(getattr(policy, name)) is not Mlp)
@@ -51,7 +53,7 @@ class SAC:
         self._differentiate = self.differentiate
         if mlp_gradient.is_supported(policy, compute_type):
             by_hand = mlp_gradient.MlpGradient(policy, flat, self.curve)
-            self._differentiate = lambda batch: by_hand.differentiate(batch, self.target_entropy, self.pull)
+            self._differentiate = lambda it: by_hand.differentiate(it, self.target_entropy, self.pull, self.cooling)
 
     def step(self, batch: Minibatch, learning_rate: float, rate_factor: float = 1.0) -> Losses:
         """Queue one gradient step; see `Adam.queue_step`. The next one may overwrite the result.
@@ -82,7 +84,7 @@ class SAC:
     def differentiate(self, batch: Minibatch) -> Losses:
         """Write the gradient of the three losses to `FlatState.gradient`."""
         critics, curve = self._policy.critics, self.curve
-        temperature = critics.log_temperature.detach().exp()
+        temperature = critics.log_temperature.detach().exp() * self.cooling
         actor_inputs, next_actor_inputs = batch.actor_inputs.chunk(2)
         critic_inputs, next_critic_inputs = batch.critic_inputs.chunk(2)
         noise, next_noise = batch.noise.chunk(2)
