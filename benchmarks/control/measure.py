@@ -1,4 +1,4 @@
-"""Make the missing runs of the comparison with controllers, and print its table.
+"""Make the missing runs of the comparison with controllers, and print its tables.
 
     PYTHONPATH=benchmarks python -m control.measure [--tasks ...] [--contenders ...] [--seeds 1 2 3] [--rows FILE]
                                                     [--steps N] [--set spec.hyperparameters.discount=0.95 ...]
@@ -47,6 +47,8 @@ from control.tuning import measure_tuning
 
 CHECKS: Final = (0.1, 0.25, 0.5, 0.75)
 """The shares of a training's steps after which the policy is checked."""
+UNSCORED: Final = {"everySteps": 0, "episodes": 1, "kwargs": {"max_episode_steps": 2}}
+"""The least `spec.evaluation`, since `play` does the scoring."""
 
 
 def describe_environment(task: str, *, correction: bool) -> dict[str, Any]:
@@ -88,7 +90,7 @@ def measure_gala(task: str, contender: str, env: Env, seed: int, steps: int, set
             total_steps=steps,
             seed=seed,
             callbacks=[{"id": Checks, "kwargs": {"episodes": TASKS[task].check_episodes}}],
-            evaluation={"everySteps": 0, "episodes": 1, "kwargs": {"max_episode_steps": 2}},  # its score is not used
+            evaluation=UNSCORED,
             overrides=settings,
             output=folder,
             debug=True,
