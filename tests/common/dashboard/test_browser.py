@@ -221,6 +221,7 @@ def test_pages_fit_the_screen_and_keep_the_filter_and_the_theme(tmp_path: Path) 
             assert list_cut_off(page, "#differences :is(a, .verdict, td.number)") == []
             expect(page.locator("#differences td.number").first).to_be_in_viewport()
         page.get_by_role("link", name="pong-1").click()
+        expect(page.locator("#time p")).to_contain_text("Bottleneck")  # the history arrives after the run
         for part in ("#time p", ".switch button", "#verdict td", "#learners td"):
             assert list_cut_off(page, part) == []
         assert page.evaluate("document.documentElement.scrollWidth") == 360
