@@ -150,12 +150,13 @@ def test_a_sweep_of_six_runs_is_ranked_and_compared(tmp_path: Path) -> None:
 
 def list_cut_off(page: Page, selector: str) -> list[str]:
     """Return the texts of the elements that reach beyond their card or the screen's width."""
-    script = """all => all.filter(it => {
+    # One call finds and measures them. Between a locator's two calls, the page may replace an element.
+    script = """selector => [...document.querySelectorAll(selector)].filter(it => {
         const [own, card] = [it, it.closest(".card") ?? it].map(each => each.getBoundingClientRect());
         return !own.width || own.right > Math.min(innerWidth, card.right) || own.bottom > card.bottom;
     }).map(it => it.textContent)"""
     expect(page.locator(selector).first).to_be_attached()
-    return page.locator(selector).evaluate_all(script)
+    return page.evaluate(script, selector)
 
 
 @pytest.mark.usefixtures("no_figures")
