@@ -2,7 +2,7 @@
 
 `gala.plan` takes roles and peers from the table `ALGORITHMS`, `gala.spec` its rules, modes and hyperparameter defaults,
 and `gala.placement` the size of a pod. The implementations are in `gala_worker.algorithms`, and the sources in
-docs/algorithms/gala-ppo.md.
+docs/algorithms.
 """
 
 from __future__ import annotations
