@@ -17,7 +17,6 @@ _IGNORED: Final = ("seed", "runPolicy.", "storage.", "tracking.")
 """Runs that differ only in these fields repeat one setting."""
 CODE: Final = "code"
 """The field beside those of a spec that has the hashes of the user's code."""
-MAX_NAMED: Final = 3
 
 Standing = Literal["best", "level", "sampled", "lower"]
 STANDINGS: Final[Mapping[Standing, str]] = {
@@ -98,22 +97,6 @@ def rank_settings(settings: Iterable[Scores]) -> list[Rank]:
         return "sampled" if _is_higher(ranked[0].sampled, other.sampled) else "level"
 
     return [Rank(place, compare(each), each) for place, each in enumerate(ranked, 1)] if ranked[1:] else []
-
-
-def name_best(ranks: Sequence[Rank]) -> list[str]:
-    """Return a clause that names the best of at least two ranked settings, and one on the doubts."""
-    (_, _, best), *others = ranks
-    means = {"greedy": best.greedy, "sampled": best.sampled} if best.sampled else {"score": best.greedy}
-    scores = ", ".join(f"{mode} {format_score(statistics.fmean(values))}" for mode, values in means.items())
-    seeds = f"over {len(best.greedy)} seeds" if len(best.greedy) > 1 else "with 1 seed"
-    if rivals := [each.scores.label for each in others if each.standing == "level"]:
-        more = [f"{len(rivals) - MAX_NAMED} more"] if len(rivals) > MAX_NAMED else []
-        doubt = f"the seeds cannot tell it from {' or '.join([*rivals[:MAX_NAMED], *more])}; add seeds"
-    elif tied := sum(each.standing == "sampled" for each in others):
-        doubt = f"only its sampled score tells it from {'the next' if tied == 1 else f'the next {tied}'}"
-    else:
-        doubt = "its lead is more than the seeds' variation"
-    return [f"{best.label}: {scores} {seeds}", doubt]
 
 
 def tabulate(ranks: Sequence[Rank]) -> list[tuple[str, ...]]:

@@ -1,11 +1,10 @@
-"""Turns records into drawable curves: sorted, downsampled, and with gaps where a learner was down.
+"""Turns records into drawable curves: sorted, smoothed, and with gaps where a learner was down.
 
 Shapes: a curve's x and y are [K]; a NaN in y is a gap. Grids are [G].
 """
 
 from __future__ import annotations
 
-import itertools
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -18,8 +17,6 @@ from gala.report.read import LearnerRecords, get_number
 
 Array = npt.NDArray[np.float64]
 
-MAX_POINTS = 400
-"""The largest number of points in a drawn curve: about one per pixel."""
 
 GRID_POINTS = 300
 MAX_MEAN_POINTS = 2048
@@ -93,28 +90,7 @@ def _insert_gaps(x: Array, y: Array, wall: Array) -> Curve:
     return Curve(np.insert(x, breaks + 1, middle), np.insert(y, breaks + 1, np.nan))
 
 
-def downsample(full: Curve, limit: int = MAX_POINTS) -> Curve:
-    """Reduce a curve to about `limit` points, keeping both ends, the gaps and each bucket's minimum and maximum.
-
-    Averaging would hide the spikes that matter in a disagreement or throughput curve.
-    """
-    if full.x.size <= limit:
-        return full
-    bounds = np.linspace(0, full.x.size, limit // 2 + 1).astype(np.intp)
-    keep: set[int] = {0, full.x.size - 1}
-    for start, stop in itertools.pairwise(bounds):
-        part = full.y[start:stop]
-        finite = np.isfinite(part)
-        if not finite.all():
-            keep.add(int(start + np.flatnonzero(~finite)[0]))
-        if finite.any():
-            keep.add(int(start + np.nanargmin(part)))
-            keep.add(int(start + np.nanargmax(part)))
-    index = np.array(sorted(keep))
-    return Curve(full.x[index], full.y[index])
-
-
-def smooth_curve(full: Curve, buckets: int = 80) -> Curve:
+def smooth_curve(full: Curve, buckets: int) -> Curve:
     """Smooth a noisy curve by averaging over `buckets` equal parts of its points. Gaps are preserved.
 
     A curve with fewer than two points per bucket is left as it is.

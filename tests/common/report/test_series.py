@@ -5,30 +5,18 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from gala.report.series import Curve, add_curves, compute_rolling_maximum, downsample, smooth_curve
-
-
-def test_downsampling_keeps_extremes_ends_and_gaps() -> None:
-    y = np.sin(np.arange(10_000) / 50)
-    y[4321], y[1234], y[7000:7100] = 9.0, -9.0, np.nan
-    drawn = downsample(Curve(np.arange(10_000.0), y), 400)
-    assert drawn.x.size <= 700
-    assert np.nanmax(drawn.y) == 9.0
-    assert np.nanmin(drawn.y) == -9.0
-    assert (drawn.x[0], drawn.x[-1]) == (0, 9999)
-    assert np.isnan(drawn.y[(drawn.x >= 7000) & (drawn.x < 7100)]).all()
-    assert (np.diff(drawn.x) > 0).all()
+from gala.report.series import Curve, add_curves, compute_rolling_maximum, smooth_curve
 
 
 def test_averaging_makes_noise_small_and_keeps_gaps() -> None:
     y = np.random.default_rng(0).normal(3, 1, 8000)
     y[4000:4200] = np.nan
-    drawn = smooth_curve(Curve(np.arange(8000.0), y))
+    drawn = smooth_curve(Curve(np.arange(8000.0), y), 80)
     assert np.nanmean(drawn.y) == pytest.approx(3, abs=0.1)
     assert np.nanstd(drawn.y) < 0.2
     assert np.isnan(drawn.y).any()
     few = Curve(np.arange(100.0), np.arange(100.0))
-    assert smooth_curve(few) is few
+    assert smooth_curve(few, 80) is few
 
 
 def test_a_sum_is_over_the_learners_that_run() -> None:

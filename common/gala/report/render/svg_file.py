@@ -8,18 +8,16 @@ from __future__ import annotations
 import functools
 import html
 import re
-import warnings
+import textwrap
 from importlib import resources
 from typing import Final
-
-from matplotlib.font_manager import FontProperties
-from matplotlib.textpath import text_to_path
 
 from gala.report.render.canvas import WIDTH, Plot
 
 MARGIN: Final = 14
 _FONT: Final = "'DejaVu Sans', Verdana, sans-serif"
-"""The font in which text is measured. It is the widest of the common ones, so the text also fits in a fallback."""
+_LETTER, _BOLD_LETTER = 0.58, 0.66
+"""More than the mean width of a letter, relative to the size. The font is the widest of the common ones."""
 
 _TITLE, _TEXT, _SMALL = 12.0, 9.5, 8.5
 
@@ -28,7 +26,7 @@ def render_svg_file(plot: Plot) -> str:
     """Return the content of a plot's SVG file."""
     y = MARGIN + _TITLE
     parts = []
-    for line in wrap_text(plot.title, _TITLE, bold=True):
+    for line in textwrap.wrap(plot.title, int(WIDTH / (_BOLD_LETTER * _TITLE))):
         parts.append(_render_text(MARGIN, y, line, _TITLE, "--ink", ' font-weight="bold"'))
         y += 1.3 * _TITLE
     entries, y = _render_legend(plot.legend, y)
@@ -37,7 +35,7 @@ def render_svg_file(plot: Plot) -> str:
     opening = f'<svg x="{MARGIN}" y="{y:.1f}" width="{WIDTH}" height="{float(height):.1f}" {box}>'
     parts.append(re.sub(r"<svg[^>]*>", opening, plot.svg, count=1))
     y += float(height) + 1.3 * _SMALL
-    for line in wrap_text(plot.caption, _SMALL):
+    for line in textwrap.wrap(plot.caption, int(WIDTH / (_LETTER * _SMALL))):
         parts.append(_render_text(MARGIN, y, line, _SMALL, "--muted"))
         y += 1.4 * _SMALL
     full, tall = WIDTH + 2 * MARGIN, y + MARGIN - _SMALL
@@ -60,24 +58,13 @@ def read_light_colours() -> dict[str, str]:
     return dict(re.findall(r"(--[\w-]+):\s*(#[0-9a-fA-F]+)", light))
 
 
-def wrap_text(words: str, size: float, *, bold: bool = False) -> list[str]:
-    """Wrap text into lines of at most WIDTH. A longer word gets a line to itself."""
-    lines: list[str] = []
-    for word in _to_printable(words).split():
-        if lines and _measure_width(f"{lines[-1]} {word}", size, bold) <= WIDTH:
-            lines[-1] += f" {word}"
-        else:
-            lines.append(word)
-    return lines
-
-
 def _render_legend(entries: tuple[tuple[str, str], ...], y: float) -> tuple[str, float]:
     """Return the legend's markup, starting at baseline `y`, and the y below it."""
     if not entries:
         return "", y - 0.6 * _TITLE
     x, parts = float(MARGIN), []
     for css_class, label in entries:
-        needed = 20 + _measure_width(_to_printable(label), _TEXT, False)
+        needed = 20 + len(label) * _LETTER * _TEXT
         if x > MARGIN and x + needed > MARGIN + WIDTH:
             x, y = MARGIN, y + 1.45 * _TEXT
         colour, style = _SWATCH_STYLES.get(css_class) or _get_series_style(css_class)
@@ -115,17 +102,6 @@ def _render_text(x: float, y: float, words: str, size: float, colour: str, more:
     return f'<text x="{x:.1f}" y="{y:.1f}" font-size="{size}" fill="var({colour})"{more}>{shown}</text>'
 
 
-@functools.cache
-def _measure_width(words: str, size: float, bold: bool) -> float:
-    font = FontProperties(family="DejaVu Sans", size=size, weight="bold" if bold else "normal")
-    with warnings.catch_warnings():
-        # Ignore missing glyphs: the viewer's font has them, or shows boxes of about the same width.
-        warnings.simplefilter("ignore")
-        width, _, _ = text_to_path.get_text_width_height_descent(words, font, ismath=False)
-    return float(width)
-
-
 def _to_printable(words: str) -> str:
     """Replace the characters that XML cannot hold: control characters and lone surrogates."""
-    whole = words.encode("utf-8", "replace").decode("utf-8")
-    return "".join(letter if letter.isprintable() else " " for letter in whole)
+    return "".join(letter if letter.isprintable() else " " for letter in words)

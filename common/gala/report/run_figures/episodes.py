@@ -14,7 +14,7 @@ from gala.report.read import Record, Run, get_integer, get_number, get_numbers
 from gala.report.render.canvas import BAD, Canvas, get_colour
 from gala.report.render.formats import format_compact, format_score
 from gala.report.render.markup import escape, render_details, render_legend, render_note
-from gala.report.series import Curve, downsample
+from gala.report.series import Curve
 from gala.support.safe_json import array, items, mapping, text
 
 MAX_SHOWN: Final = 3
@@ -63,7 +63,7 @@ def _render_episode(episode: Record, declared: Sequence[Record]) -> str:
 def _read_curve(trace: Record, group: str, name: str) -> Curve:
     pairs = zip(array(trace, "steps"), array(trace, group, name), strict=False)
     points = np.reshape([(get_number(step), get_number(value)) for step, value in pairs], (-1, 2))
-    return downsample(Curve(*points[np.isfinite(points[:, 0])].T))
+    return Curve(*points[np.isfinite(points[:, 0])].T)
 
 
 def _draw(title: str, curves: Mapping[str, Curve], bounds: Sequence[float], players: Mapping[str, Record]) -> str:

@@ -29,7 +29,6 @@ from gala.report.series import (
     add_curves,
     build_curve,
     build_spread,
-    downsample,
     smooth_curve,
 )
 from gala.support.plural import format_plural
@@ -39,6 +38,9 @@ MAX_THIN_LINES = 32
 """With more learners, only every k-th gets a line. The mean and the band always cover all learners."""
 MAX_DOTTED_EVALUATIONS = 200
 """With more evaluations, only every k-th shows its episodes. The line covers all."""
+NOISY_POINTS, SMOOTH_POINTS = 80, 300
+"""The points of a long curve. One whose values are means already gets about one per pixel."""
+
 MAX_MEASURES = 12
 """The largest number of custom trainer metrics that are plotted; metrics.jsonl has all of them."""
 
@@ -112,7 +114,7 @@ def plot_learners(
         if sum(map(bool, curves)) > 1:
             _draw_together(axes, run, quantity, x, curves)
         if bound:
-            axes.plot((line := downsample(bound)).x, line.y, color=BAD, linewidth=1.6, linestyle=(0, (5, 3)))
+            axes.plot(bound.x, bound.y, color=BAD, linewidth=1.6, linestyle=(0, (5, 3)))
         set_y_axis(axes, quantity, [*curves, bound])
     set_x_axis(figure, x, [one for curves in drawn for one in curves])
     legend = _build_legend(run, "all together" if quantities[0].adds_up else "mean", reporting)
@@ -295,7 +297,7 @@ def draw_learner_lines(axes: Axes, quantity: Quantity, curves: Sequence[Curve]) 
     """Draw a line per learner, in distinct colours if there are enough."""
     many, alone = len(curves) > len(SERIES), len(curves) == 1
     for i in range(0, len(curves), _compute_stride(len(curves))):
-        drawn = smooth_curve(curves[i]) if quantity.noisy else downsample(curves[i])
+        drawn = smooth_curve(curves[i], NOISY_POINTS if quantity.noisy else SMOOTH_POINTS)
         style: dict[str, Any] = {"linewidth": 1.8} if alone else {"linewidth": 1.0, "alpha": 0.4 if many else 0.85}
         axes.plot(
             drawn.x,
@@ -318,7 +320,7 @@ def _compute_stride(count: int) -> int:
 
 def draw_aggregate_line(axes: Axes, drawn: Curve, quantity: Quantity, colour: str, dash: str = "-") -> None:
     """Draw the mean or sum of several learners."""
-    drawn = smooth_curve(drawn) if quantity.noisy else drawn
+    drawn = smooth_curve(drawn, NOISY_POINTS) if quantity.noisy else drawn
     axes.plot(drawn.x, drawn.y, color=colour, linewidth=2.2, linestyle=dash, marker=_choose_marker(drawn), markersize=5)
 
 
