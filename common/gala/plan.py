@@ -12,7 +12,10 @@ import json
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Final, Literal
+from typing import Annotated, Any, Final, Literal
+
+from pydantic import ConfigDict, Field, TypeAdapter, with_config
+from pydantic.alias_generators import to_camel
 
 from gala import names, topology
 from gala.algorithms import ALGORITHMS
@@ -45,6 +48,7 @@ _WIDE_SEED_RANGE: Final = 2 * names.MAX_SIMULATORS
 """The width for more simulators than that half holds. Their seeds follow the first `SEEDS_PER_LEARNER`."""
 EVALUATION_INDICES: Final = 10
 """The number of simulator indices that a process has for its evaluations."""
+_Seed = Annotated[int, Field(ge=0, le=names.MAX_SEED)]
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -61,22 +65,26 @@ NO_ADDRESS: Final = Address(gossip="127.0.0.1:0", http="127.0.0.1:0")
 """That of a rank for which no host has joined. A connection to it fails at once."""
 
 
+@with_config(ConfigDict(alias_generator=to_camel))
 @dataclass(frozen=True, kw_only=True, slots=True)
 class LearnerPlan:
     """One worker's part of the plan."""
 
-    rank: int
+    rank: Annotated[int, Field(ge=0, lt=names.MAX_LEARNERS)]
     name: str
     """`<run>-<rank>`."""
     role: str
     """One of `names.ROLE_*`."""
-    seed: int
+    seed: _Seed
     """The start of this learner's range of simulator seeds; no two learners of a run share one."""
     in_peers: tuple[int, ...]
     """Ranks that send to this one when all are alive, in any round of a time-varying topology; ascending."""
     out_peers: tuple[int, ...]
     """Ranks that this one sends to, likewise. `gala_worker.transport.ring` chooses substitutes for dead ones."""
     address: Address
+
+
+_LEARNERS: Final = TypeAdapter(tuple[LearnerPlan, ...])
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -162,7 +170,7 @@ class RunPlan:
             "runUid": self.run_uid,
             "epoch": self.epoch,
             "seed": self.seed,
-            "learners": [_serialise_learner(learner) for learner in self.learners],
+            "learners": _LEARNERS.dump_python(self.learners, by_alias=True),
             "spec": self.spec.model_dump(mode="json", by_alias=True),
             "endsAtSteps": self.ends_at,
             **({"givenUp": self.given_up} if self.given_up else {}),
@@ -186,14 +194,15 @@ class RunPlan:
                 run_name=run.metadata.name,
                 run_uid=str(document["runUid"]),
                 epoch=int(document["epoch"]),
-                seed=_bounded_int(document["seed"], names.MAX_SEED),
+                seed=TypeAdapter(_Seed).validate_python(document["seed"]),
                 spec=run.spec,
-                learners=tuple(_parse_learner(entry) for entry in document["learners"]),
+                learners=_LEARNERS.validate_python(document["learners"]),
                 ends_at=count(document, "endsAtSteps"),
                 given_up=tuple(map(int, document["givenUp"])),
             )
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError) as error:
-            raise _plan_error(f"cannot be read ({type(error).__name__}: {error})") from error
+            cause = " ".join(str(error).splitlines()[:3])  # of pydantic's, the first problem
+            raise _plan_error(f"cannot be read ({type(error).__name__}: {cause})") from error
 
 
 def plan(
@@ -342,37 +351,6 @@ def _parse_run(name: Any, spec: Any) -> GalaRun:
         fields = ", ".join(problem.path for problem in error.problems)
         log.warning("another version of GALA wrote the plan; ignoring unknown fields: %s", fields)
         return run
-
-
-def _parse_learner(entry: dict[str, Any]) -> LearnerPlan:
-    return LearnerPlan(
-        rank=_bounded_int(entry["rank"], names.MAX_LEARNERS - 1),
-        name=str(entry["name"]),
-        role=str(entry["role"]),
-        seed=_bounded_int(entry["seed"], names.MAX_SEED),
-        in_peers=tuple(int(peer) for peer in entry["inPeers"]),
-        out_peers=tuple(int(peer) for peer in entry["outPeers"]),
-        address=Address(gossip=str(entry["address"]["gossip"]), http=str(entry["address"]["http"])),
-    )
-
-
-def _bounded_int(value: Any, maximum: int) -> int:
-    number = int(value)
-    if not 0 <= number <= maximum:
-        raise ValueError(f"must be from 0 to {maximum}, got {str(number)[:MAX_SHOWN_VALUE]}")
-    return number
-
-
-def _serialise_learner(learner: LearnerPlan) -> dict[str, Any]:
-    return {
-        "rank": learner.rank,
-        "name": learner.name,
-        "role": learner.role,
-        "seed": learner.seed,
-        "inPeers": learner.in_peers,
-        "outPeers": learner.out_peers,
-        "address": {"gossip": learner.address.gossip, "http": learner.address.http},
-    }
 
 
 def _plan_error(message: str) -> SpecError:

@@ -10,7 +10,7 @@ import contextlib
 import time
 from collections import deque
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -44,22 +44,13 @@ from gala.support.safe_json import count, json_file, text
 
 MAX_NAMED: Final = 5
 """The largest number of runs that one message lists."""
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
-class ExperimentIntervals:
-    """The runner's intervals and timeouts, in seconds."""
-
-    poll: float = 0.5
-    """Between polls of the active runs."""
-    line: float = 30.0
-    """Between plain progress lines."""
-    record: float = 10.0
-    """Between writes of experiment.json while no run changes state."""
-    kill: float = 20.0
-    """From the second stop request until the runs are killed."""
-    unreachable: float = 600.0
-    """The longest tolerated outage of the cluster."""
+POLL_SECONDS: Final = 0.5
+LINE_SECONDS: Final = 30.0
+RECORD_SECONDS: Final = 10.0
+"""Between writes of experiment.json while no run changes state."""
+KILL_SECONDS: Final = 20.0
+"""From the second stop request until the runs are killed."""
+UNREACHABLE_SECONDS: Final = 600.0
 
 
 def run_experiment(
@@ -70,7 +61,6 @@ def run_experiment(
     console: Console,
     force: bool = False,
     definition: str = "",
-    intervals: ExperimentIntervals | None = None,
 ) -> int:
     """Run the experiment's remaining runs. Return the exit code: 0 if all finished, 128 + signal if interrupted.
 
@@ -84,9 +74,7 @@ def run_experiment(
     """
     folder.acquire()
     try:
-        return _Runner(expansion, folder, backend, console, force, intervals or ExperimentIntervals()).run_to_end(
-            definition
-        )
+        return _Runner(expansion, folder, backend, console, force).run_to_end(definition)
     except OSError as error:
         raise RunError(describe_io_error("the experiment", error)) from error
     finally:
@@ -112,20 +100,13 @@ def load_statuses(expansion: Expansion, folder: ExperimentFolder) -> None:
 
 class _Runner:
     def __init__(
-        self,
-        expansion: Expansion,
-        folder: ExperimentFolder,
-        backend: Backend,
-        console: Console,
-        force: bool,
-        intervals: ExperimentIntervals,
+        self, expansion: Expansion, folder: ExperimentFolder, backend: Backend, console: Console, force: bool
     ) -> None:
         self._index = expansion.index
         self._folder = folder
         self._backend = backend
         self._console = console
         self._force = force
-        self._intervals = intervals
         self._runs = expansion.runs
         self._queue: deque[PlannedRun] = deque()
         self._active: list[PlannedRun] = []
@@ -135,7 +116,7 @@ class _Runner:
         self._remarks: set[str] = set()
         """The lines about networks and notices that have been shown. Runs that share one show it once."""
         self._interrupts = Interrupts()
-        self._display = Display(console, line_seconds=intervals.line)
+        self._display = Display(console, line_seconds=LINE_SECONDS)
         self._note = ""
         self._last_write = float("-inf")
         self._last_contact = time.monotonic()
@@ -199,7 +180,7 @@ class _Runner:
                 self._note = "stopping: the runs are writing checkpoints; a second Ctrl-C kills them"
                 self._display.log(self._note)
                 self._backend.stop()
-            if num_signals and (now - repeated_at >= self._intervals.kill or num_signals >= 3):
+            if num_signals and (now - repeated_at >= KILL_SECONDS or num_signals >= 3):
                 self._backend.kill()
             self._poll(now)
             if not num_signals:
@@ -207,7 +188,7 @@ class _Runner:
             self._show(now)
             if not self._active and (num_signals or not self._queue):
                 return
-            self._interrupts.wait(self._intervals.poll)
+            self._interrupts.wait(POLL_SECONDS)
 
     def _poll(self, now: float) -> None:
         for run in list(self._active):
@@ -285,12 +266,12 @@ class _Runner:
 
     def _tolerate_outage(self, error: UnreachableError) -> None:
         """Show `error` as a note, or raise it if the cluster has been unreachable for too long."""
-        if time.monotonic() - self._last_contact >= self._intervals.unreachable:
+        if time.monotonic() - self._last_contact >= UNREACHABLE_SECONDS:
             raise error
         self._note = f"{error}; waiting for it"
 
     def _show(self, now: float) -> None:
-        if now - self._last_write >= self._intervals.record:
+        if now - self._last_write >= RECORD_SECONDS:
             self._write_index()
         at_once = max(1, len(self._active))
         self._display.draw(

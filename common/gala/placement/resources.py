@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from fractions import Fraction
 from typing import Final
 
-from gala import scores
 from gala.algorithms import ALGORITHMS
 from gala.placement import pods
 from gala.spec import Environment, RunSpec
+from gala.spec.defaults import names_atari_game
 from gala.spec.learning import DEFAULT_BUFFER_STEPS
 from gala.spec.pod.init_containers import InitContainer, SidecarResources
 from gala.spec.pod.quantity import parse_quantity
@@ -121,8 +121,7 @@ def describe_gpu_starvation(spec: RunSpec, defaults: ResourceDefaults | None = B
 
 def is_atari(environment: Environment) -> bool:
     """Return whether an environment is an Atari game. The operator has no Gymnasium, so the id alone must tell."""
-    name = environment.id.removeprefix("ale_py:")
-    return name.startswith("ALE/") or "NoFrameskip" in name or scores.atari_title(name) is not None
+    return names_atari_game(environment.id)
 
 
 def _estimate_cores(spec: RunSpec, rank: int, defaults: ResourceDefaults) -> Fraction:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
 
@@ -29,19 +28,10 @@ NO_OPERATOR: Final = f"no operator has reconciled the run yet; is one running? {
 DEFAULT_STORAGE_SECONDS: Final = 3.0
 """Time allowed for a new run's first status, which says whether the operator gives it a default storage."""
 DEFAULT_STORAGE_POLL_SECONDS: Final = 0.1
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
-class WatchIntervals:
-    """Intervals and timeouts for watching a run, in seconds."""
-
-    poll: float = 1.0
-    """Interval between requests for the run. The operator refreshes the progress figures every 10 s."""
-    progress_line: float = 10.0
-    """Interval between progress lines when the output is not a terminal."""
-    operator_warning: float = 20.0
-    """Delay before warning that no operator has reconciled the run."""
-    unreachable: float = UNREACHABLE_SECONDS
+POLL_SECONDS: Final = 1.0
+"""Interval between requests for the run. The operator refreshes the progress figures every 10 s."""
+OPERATOR_SECONDS: Final = 20.0
+"""Delay before warning that no operator has reconciled the run."""
 
 
 def wait_for_warnings(cluster: RemoteCluster, run: RunView) -> list[str]:
@@ -65,7 +55,6 @@ def watch_run(
     table: bool,
     timeout_seconds: float | None = None,
     uid: str = "",
-    intervals: WatchIntervals | None = None,
     on_poll: Callable[[RunView], object] = lambda run: None,
     next_steps: bool = True,
 ) -> int:
@@ -83,10 +72,9 @@ def watch_run(
         TimedOutError: `timeout_seconds` have passed.
         UnreachableError: the cluster has been unreachable for too long.
     """
-    intervals = intervals or WatchIntervals()
     follow_command = f"gala status {name} --follow{cluster.cli_flags}"
-    with Interrupts() as interrupts, Display(console, line_seconds=intervals.progress_line, live=table) as display:
-        watcher = _Watcher(cluster, name, uid, display, intervals)
+    with Interrupts() as interrupts, Display(console, live=table) as display:
+        watcher = _Watcher(cluster, name, uid, display)
         started = time.monotonic()
         while True:
             run = watcher.poll()
@@ -102,7 +90,7 @@ def watch_run(
                 raise TimedOutError(
                     f"{name} has not ended within {waited} and continues; watch it with: {follow_command}"
                 )
-            interrupts.wait(intervals.poll)
+            interrupts.wait(POLL_SECONDS)
             if interrupts.received:
                 display.close()
                 display.log(f"{name} continues in the cluster; watch it with: {follow_command}")
@@ -154,13 +142,10 @@ def report_outcome(run: RunView, console: Console, cli_flags: str, *, next_steps
 class _Watcher:
     """Polls one run and reports the changes since the previous poll."""
 
-    def __init__(
-        self, cluster: RemoteCluster, name: str, uid: str, display: Display, intervals: WatchIntervals
-    ) -> None:
+    def __init__(self, cluster: RemoteCluster, name: str, uid: str, display: Display) -> None:
         self._cluster = cluster
         self._name = name
         self._display = display
-        self._intervals = intervals
         self._uid = uid
         self._reported: tuple[str, str] | None = None
         self._failures: dict[int, tuple[str, str]] | None = None
@@ -175,7 +160,7 @@ class _Watcher:
         try:
             run = RunView.from_document(self._cluster.get(self._name))
         except UnreachableError as error:
-            if not self._uid or now - self._last_response >= self._intervals.unreachable:
+            if not self._uid or now - self._last_response >= UNREACHABLE_SECONDS:
                 raise
             if not self._unreachable:
                 self._display.log(f"{error}; retrying (the run is not affected)")
@@ -217,10 +202,6 @@ class _Watcher:
         if OLD_FIGURES in self._warned and OLD_FIGURES not in warnings:
             self._display.log("the figures are current again")
         self._warned = set(warnings)
-        if (
-            not run.observed
-            and not self._warned_no_operator
-            and now - self._started >= self._intervals.operator_warning
-        ):
+        if not run.observed and not self._warned_no_operator and now - self._started >= OPERATOR_SECONDS:
             self._warned_no_operator = True
             self._display.log(NO_OPERATOR)

@@ -14,7 +14,7 @@ from gala.formats.worker_status import TimeShares, read_fraction
 from gala.report.metrics import STEPS, combine_learners
 from gala.report.read import LearnerRecords, Record, Run, get_integer, get_number
 from gala.report.verdict import Verdict, read_verdict
-from gala.scores import atari_title
+from gala.spec.defaults import names_atari_game
 from gala.spec.environment import MAX_INFO_KEYS
 from gala.support.safe_json import mapping, text
 
@@ -166,8 +166,7 @@ def get_info_keys(run: Run) -> list[str]:
 
 def get_frames_per_step(run: Run) -> int | None:
     """Return the emulator frames per step: for Atari the spec's frameskip (default 4), otherwise None."""
-    is_atari = run.environment.removeprefix("ale_py:").startswith("ALE/") or atari_title(run.environment)
-    if run.has_trainer or not is_atari:
+    if run.has_trainer or not names_atari_game(run.environment):
         return None
     return get_integer(run.spec, "environment", "kwargs", "frameskip") or 4
 

@@ -6,8 +6,9 @@ nothing is blocked while the operator is down.
 
 from __future__ import annotations
 
+import itertools
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 import kopf
@@ -21,17 +22,8 @@ from gala_operator.metrics import Metrics
 
 WATCH_SECONDS: Final = 300
 PAGE: Final = 500
-MAX_BACK_OFF_SECONDS: Final = 5.0
-
-
-class EndlessBackOffs(Iterable[float]):
-    """Unlimited retry delays for a watch. kopf abandons a watch permanently when its delays run out."""
-
-    def __iter__(self) -> Iterator[float]:
-        seconds = 0.5
-        while True:
-            yield seconds
-            seconds = min(2 * seconds, MAX_BACK_OFF_SECONDS)
+RETRY_SECONDS: Final = 1.5
+"""Delay of each retry of a watch. They never end, because kopf then abandons the watch permanently."""
 
 
 class NoComparison(kopf.DiffBaseStorage):
@@ -101,7 +93,7 @@ def build_watch_settings() -> kopf.OperatorSettings:
     settings.watching.connect_timeout = 10
     settings.watching.chunk_size = PAGE
     settings.networking.request_timeout = 30
-    settings.networking.error_backoffs = EndlessBackOffs()
+    settings.networking.error_backoffs = itertools.repeat(RETRY_SECONDS)
     settings.queueing.idle_timeout = 1.0  # do not keep a task for each of thousands of idle objects
     for kind in WATCHED_KINDS:
         if kind != RUN:

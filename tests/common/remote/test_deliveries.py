@@ -24,8 +24,7 @@ ALL = ("--output", "out", "--summary-json", "ci/summary.json", "--summary-markdo
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(summaries, "write_report", lambda directory: (None, "left out of this test"))
-    intervals = watch.WatchIntervals(poll=0.01)
-    monkeypatch.setattr(watch, "WatchIntervals", lambda: intervals)
+    monkeypatch.setattr(watch, "POLL_SECONDS", 0.01)
 
 
 def end_with(cluster: Any, state: str, **fields: Any) -> None:

@@ -23,8 +23,7 @@ pytestmark = pytest.mark.slow
 def quick(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, cluster: Any) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(watch, "DEFAULT_STORAGE_SECONDS", 0.0)
-    intervals = watch.WatchIntervals(poll=0.01)
-    monkeypatch.setattr(watch, "WatchIntervals", lambda: intervals)
+    monkeypatch.setattr(watch, "POLL_SECONDS", 0.01)
 
 
 def list_shipped(cluster: Any) -> list[str]:

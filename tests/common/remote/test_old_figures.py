@@ -10,7 +10,7 @@ import pytest
 from rich.console import Console
 
 from gala.remote.client import RemoteCluster
-from gala.remote.watch import WatchIntervals, watch_run
+from gala.remote.watch import watch_run
 from remote_cluster import SPEC, FakeCluster, Gala
 
 SERVER_TIME = datetime(2020, 1, 1, 12, tzinfo=UTC)
@@ -43,12 +43,13 @@ def test_the_list_and_the_details_warn(gala: Gala, cluster: FakeCluster, age: in
     assert (code, "the operator is down" in details) == (0, is_old)
 
 
-def test_following_warns_once_and_says_when_the_operator_is_back(cluster: FakeCluster) -> None:
+def test_following_warns_once_and_says_when_the_operator_is_back(cluster: FakeCluster, monkeypatch: Any) -> None:
+    monkeypatch.setattr("gala.remote.watch.POLL_SECONDS", 0.01)
     old = status(cluster, 360)
     cluster.add_run("pole", SPEC, status(cluster, 5), old, old, status(cluster, 5), cluster.status("Succeeded"))
     output = io.StringIO()
     console = Console(file=output, width=300)
-    watch_run(RemoteCluster.connect(), "pole", console=console, table=False, intervals=WatchIntervals(poll=0.01))
+    watch_run(RemoteCluster.connect(), "pole", console=console, table=False)
     before, _, after = output.getvalue().partition("the figures are current again")
     assert (before.count("warning: the figures are"), "has succeeded" in after) == (1, True)
 

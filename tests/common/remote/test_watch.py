@@ -5,36 +5,38 @@ from __future__ import annotations
 import io
 from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 from rich.console import Console
 
+from gala.display.console import Display
 from gala.display.table import build_live_view
 from gala.errors import RunError, UnreachableError
 from gala.remote.client import RemoteCluster
 from gala.remote.view import RunView, build_snapshot, format_details, format_list
-from gala.remote.watch import WatchIntervals, watch_run
+from gala.remote.watch import watch_run
 
 SPEC = {"environment": {"id": "CartPole-v1"}, "learners": 2, "totalSteps": 1000, "topology": {"type": "Ring"}}
-QUICK = WatchIntervals(poll=0.01, progress_line=0.0, operator_warning=0.0, unreachable=60.0)
 NOW = datetime(2026, 1, 1, 0, 1, tzinfo=UTC)
 Watch = Callable[..., tuple[int, str]]
 
 
 @pytest.fixture
-def watched(cluster: Any, tmp_path: Path) -> Watch:
+def watched(cluster: Any, tmp_path: Path, monkeypatch: Any) -> Watch:
     """Return a function that watches a run with the given statuses, off a terminal, and returns (exit code, output)."""
     connected = RemoteCluster.connect(kubeconfig=cluster.kubeconfig(tmp_path / "kubeconfig"))
+    monkeypatch.setattr("gala.remote.watch.POLL_SECONDS", 0.01)
+    monkeypatch.setattr("gala.remote.watch.OPERATOR_SECONDS", 0.0)
+    monkeypatch.setattr("gala.remote.watch.Display", partial(Display, line_seconds=0.0))
 
-    def run(
-        *statuses: dict[str, Any] | None, table: bool = False, intervals: WatchIntervals = QUICK
-    ) -> tuple[int, str]:
+    def run(*statuses: dict[str, Any] | None, table: bool = False) -> tuple[int, str]:
         cluster.add_run("pole", SPEC, *statuses)
         out = io.StringIO()
         console = Console(file=out, width=200, force_terminal=False)
-        code = watch_run(connected, "pole", console=console, table=table, intervals=intervals)
+        code = watch_run(connected, "pole", console=console, table=table)
         return code, out.getvalue()
 
     return run
@@ -114,8 +116,8 @@ def test_a_briefly_unreachable_cluster_is_retried(watched: Watch, cluster: Any, 
     assert output.count("reachable again") == 1
 
 
-def test_a_cluster_that_stays_unreachable_ends_the_watch(watched: Watch, cluster: Any) -> None:
-    impatient = WatchIntervals(poll=0.01, unreachable=0.0)
+def test_a_cluster_that_stays_unreachable_ends_the_watch(watched: Watch, cluster: Any, monkeypatch: Any) -> None:
+    monkeypatch.setattr("gala.remote.watch.UNREACHABLE_SECONDS", 0.0)
     running = cluster.status("Running")
     cluster.scripts["pole"] = []
 
@@ -128,7 +130,7 @@ def test_a_cluster_that_stays_unreachable_ends_the_watch(watched: Watch, cluster
 
     cluster.answers = Gone()
     with pytest.raises(UnreachableError):
-        watched(running, intervals=impatient)
+        watched(running)
 
 
 def test_a_run_of_the_same_name_is_another_run(watched: Watch, cluster: Any) -> None:

@@ -107,7 +107,7 @@ def test_kopf_keeps_no_copy_of_an_object_and_compares_nothing() -> None:
 
 
 def test_a_watch_is_retried_for_ever_and_within_seconds() -> None:
-    back_offs = list(itertools.islice(handlers.EndlessBackOffs(), 100))
+    back_offs = list(itertools.islice(handlers.build_watch_settings().networking.error_backoffs, 100))
     assert len(back_offs) == 100
     assert max(back_offs) <= 5.0
     assert sum(back_offs[:3]) < 5.0

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from rich.console import Console
 
@@ -91,9 +92,10 @@ class ExperimentHarness:
         unreachable_seconds: float = 30.0,
     ) -> int:
         backend = ClusterBackend(self.cluster, self.folder, jobs=jobs, keep=keep, echo=self._say)  # type: ignore[arg-type]
-        intervals = runner.ExperimentIntervals(poll=0.001, line=0.0, record=0.0, unreachable=unreachable_seconds)
+        seconds = {"POLL": 0.001, "LINE": 0.0, "RECORD": 0.0, "UNREACHABLE": unreachable_seconds}
         console = Console(file=self.written, width=200)
-        return runner.run_experiment(planned, self.folder, backend, console=console, force=force, intervals=intervals)
+        with mock.patch.multiple(runner, **{f"{name}_SECONDS": value for name, value in seconds.items()}):
+            return runner.run_experiment(planned, self.folder, backend, console=console, force=force)
 
     def states(self) -> dict[str, str]:
         return {name: entry["state"] for name, entry in self.folder.read_entries().items()}
