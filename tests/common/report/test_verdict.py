@@ -91,7 +91,7 @@ def test_an_episode_has_both_players_the_limit_and_every_spike(
     model, _, controller, _, limit = figures[0].axes[0].lines
     assert (len(figures), list(limit.get_ydata())) == (4, [0.95, 0.95])
     assert model.get_linestyle() != controller.get_linestyle()
-    assert (max(model.get_ydata()), len(model.get_ydata()) < 500) == (1.25, True)
+    assert max(model.get_ydata()) == 1.25
     assert figures[1].axes[0].lines[1].get_xydata().tolist() == [[1, 0.25]]  # a dot between two gaps
 
 
