@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -50,6 +49,8 @@ TIMEOUT_SECONDS: Final = 3.0
 MAX_CONNECTIONS: Final = 512
 """Well above `MAX_EAGER`, so that one run's unresponsive learners do not block other runs."""
 TICK_SECONDS: Final = 0.25
+MAX_BACK_OFF_DOUBLINGS: Final = 3
+"""Maximum doublings of the interval for a run whose workers do not respond."""
 
 
 @dataclass(slots=True)
@@ -58,6 +59,8 @@ class _PolledRun:
 
     due: float
     turn: int = 0
+    silent_cycles: int = 0
+    """Consecutive cycles without any response."""
     answered: bool = False
     """There are responses that the controller has not reconciled yet."""
     task: asyncio.Task[None] | None = None
@@ -143,6 +146,9 @@ class Poller:
             was_silent = self._cache.silent_pods(key), self._cache.silences(key)
             answered = await self.poll(key, turn=polled.turn)
             polled.turn += 1
+            # A starting learner is expected not to respond, so do not back off for it.
+            silent = not answered and any(pod.ready for pod in self._cache.pods(key))
+            polled.silent_cycles = min(polled.silent_cycles + 1, MAX_BACK_OFF_DOUBLINGS) if silent else 0
             if answered or (self._cache.silent_pods(key), self._cache.silences(key)) != was_silent:
                 polled.answered = True
                 self._add(key)
@@ -150,7 +156,7 @@ class Poller:
             log.exception("polling the workers of %s/%s failed", *key)
         finally:
             polled.task = None
-            polled.due = self._clock() + min(self._poll_seconds, EAGER_SECONDS if self._is_eager(key) else math.inf)
+            polled.due = self._clock() + self._interval(key, polled)
 
     async def poll(self, key: Key, *, turn: int = 0) -> int:
         """Poll the workers that `turn` selects, and return the number that responded."""
@@ -236,6 +242,11 @@ class Poller:
         learners = max(number(run.document, "spec", "learners") or 1.0, 1.0)
         speed = learners * max(progress.steps_per_second for progress in known)
         return left <= max(NEAR_THE_END * total, 2 * self._poll_seconds * speed)
+
+    def _interval(self, key: Key, polled: _PolledRun) -> float:
+        if polled.silent_cycles:
+            return float(self._poll_seconds * 2 ** (polled.silent_cycles - 1))
+        return min(EAGER_SECONDS, self._poll_seconds) if self._is_eager(key) else self._poll_seconds
 
     async def _ask_supervisor(self, key: Key, pod: ObservedPod) -> bool:
         answer = await self._fetch(pod.ip or "", names.PORT_SUPERVISOR)

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from gala import names, storage
+from gala import names
 from gala.errors import GalaError, NotFoundError, UsageError
 from gala.formats import live_files
 from gala.formats.worker_status import WorkerStatus
@@ -126,16 +126,8 @@ class RunMirror:
         if not run.storage_uri:
             fetch.download_served(self._cluster, run, self._stored, echo=lambda line: None)
             self._stored.with_name("archive.tar").unlink(missing_ok=True)
-            return
-        try:
-            stored.check_identity(run)
-            listed = storage.RunFiles(storage.open_store(run.storage_uri))
-            for path in filter(_STORED_PATH.fullmatch, list(listed.files)):
-                target = self._stored / path
-                if not target.exists() or target.stat().st_size != listed.files[path].size:
-                    listed.download(path, target)
-        except GalaError as error:
-            raise stored.explain_failure(run, error) from error
+        else:
+            stored.download_files(run, self._stored, _STORED_PATH)
 
     def _ask(self, run: RunView, plan: RunPlan, rank: int, pod: Pod) -> None:
         try:

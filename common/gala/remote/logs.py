@@ -20,10 +20,11 @@ from pathlib import Path
 from typing import Final, TypeGuard
 
 from gala.errors import GalaError, NotFoundError, RunError, UnreachableError, UsageError
-from gala.names import MAX_LEARNERS
+from gala.names import LOG_FILE, MAX_LEARNERS
 from gala.remote.client import UNREACHABLE_SECONDS, Pod, RemoteCluster
 from gala.remote.files import stored
 from gala.remote.view import RunView
+from gala.run_folder import logs as folder_logs
 from gala.support.safe_json import count, text
 
 RESULTS: Final = "results"
@@ -182,7 +183,8 @@ def _show_stored_logs(run: RunView, rank: str | None, tail: int | None, write: W
         raise UsageError(no_pod)
     with tempfile.TemporaryDirectory(prefix="gala-logs-") as scratch:
         try:
-            files = stored.download_logs(run, Path(scratch), None if rank is None else int(rank))
+            ranks = "[0-9]{1,4}" if rank is None else int(rank)
+            files = stored.download_files(run, Path(scratch), re.compile(f"learner-{ranks}/{re.escape(LOG_FILE)}"))
         except GalaError as error:
             raise UsageError(f"{no_pod}; {error}") from error
         except OSError as error:
@@ -190,10 +192,7 @@ def _show_stored_logs(run: RunView, rank: str | None, tail: int | None, write: W
         if not files:
             raise UsageError(no_pod)
         note(f"these logs are from {run.storage_uri}")
-        for learner, path in files.items():
-            with path.open(encoding="utf-8", errors="replace") as file:
-                for line in file if tail is None else collections.deque(file, maxlen=tail):
-                    write((f"[{learner}] " if rank is None else "") + line.removesuffix("\n"))
+        folder_logs.show_logs(Path(scratch), rank=rank, tail=tail, follow=False, write=write)
 
 
 class _LogReaders:

@@ -232,7 +232,7 @@ def _format_unmixed(directory: RunDirectory, run: GalaRun) -> list[str]:
     learners = run.spec.learners
     if learners == 1 or not ALGORITHMS[run.spec.algorithm].gossips:
         return []
-    folders, averaged = [], items(json_file(directory.card_file), "averaged") or range(learners)
+    folders, averaged = [], array(json_file(directory.card_file), "averaged") or range(learners)
     for folder in (directory.learner(rank) for rank in range(learners) if rank in averaged and len(averaged) > 1):
         gossip = mapping(read_last_train_record(folder / names.METRICS_FILE), "gossip")
         if count(gossip, "mixes") == 0 and (count(gossip, "skips") or 0) >= MIN_SKIPS_FOR_WARNING:

@@ -16,7 +16,6 @@ from gala.support.arguments import spell_option
 from gala.support.safe_json import json_file, json_object, text
 
 _MODEL_SUFFIX: Final = re.compile(rf"/({names.FINAL_DIRECTORY}|{names.BEST_DIRECTORY})/{re.escape(names.MODEL_FILE)}$")
-_LOG_PATH: Final = re.compile(rf"learner-([0-9]{{1,4}})/{re.escape(names.LOG_FILE)}")
 _RUN_NAME: Final = re.compile(r"[a-z0-9][-a-z0-9]*")
 
 
@@ -81,20 +80,13 @@ def explain_failure(run: RunView, error: GalaError) -> GalaError:
     return type(error)(f"{error}; the pods take the endpoint and the credentials from Secret {secret}")
 
 
-def download_logs(run: RunView, folder: Path, rank: int | None) -> dict[int, Path]:
-    """Download the stored log of one learner, or of all, into `folder`. Return the files by rank, ascending.
+def download_files(run: RunView, folder: Path, paths: re.Pattern[str]) -> list[str]:
+    """Download the run's stored files whose paths match into `folder`, and return those paths.
 
     Raises: GalaError, OSError.
     """
     try:
         check_identity(run)
-        listed = storage.RunFiles(storage.open_store(run.storage_uri))
-        ranks = sorted(int(found[1]) for path in listed.files if (found := _LOG_PATH.fullmatch(path)))
-        files = {each: folder / str(each) for each in ranks if rank in (None, each)}
-        return {
-            each: file
-            for each, file in files.items()
-            if listed.download(f"{names.learner_directory(each)}/{names.LOG_FILE}", file)
-        }
+        return storage.download_run(run.storage_uri, folder, include=lambda path: bool(paths.fullmatch(path)))
     except GalaError as error:
         raise explain_failure(run, error) from error
