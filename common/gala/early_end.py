@@ -9,7 +9,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from gala import plan
 from gala.formats.worker_status import EndSignals, Score
 from gala.spec import RunSpec
 from gala.support.safe_json import at, number
@@ -57,11 +56,15 @@ def find_planned_end(spec: RunSpec) -> EarlyEnd | None:
 
 
 def find_signalled_end(spec: RunSpec, learners: Sequence[EndSignals]) -> EarlyEnd | None:
-    """Return the first end that the learners' scores or callbacks call for, if any. The learners are past it."""
+    """Return the first end that the learners' scores or callbacks call for, if any.
+
+    The learners are past it. Their present steps are not used, since the same scores must give the same plan.
+    """
     evaluation = spec.evaluation
     ends = [EarlyEnd(each.request.global_steps, callback=each.request.callback) for each in learners if each.request]
-    if (steps := plan.early_end(spec, (each.best for each in learners))) is not None:
-        ends.append(EarlyEnd(steps, stop_at_return=evaluation.stop_at_return))
+    if (threshold := evaluation.stop_at_return) is not None:
+        reached = (each.best for each in learners if each.best and each.best.mean_return >= threshold)
+        ends += (EarlyEnd(best.global_steps, stop_at_return=threshold) for best in reached)
     if evaluation.patience is not None:
         scores = {score for each in learners for score in (each.best, *each.recent) if score is not None}
         if len(later := _list_steps_after_best(scores)) >= evaluation.patience:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, Final, Literal
 
@@ -20,7 +20,6 @@ from pydantic.alias_generators import to_camel
 from gala import names, topology
 from gala.algorithms import ALGORITHMS
 from gala.errors import MAX_SHOWN_VALUE, Problem, SpecError
-from gala.formats.worker_status import Score
 from gala.placement import pods
 from gala.spec import GalaRun, RunSpec, Topology, parse
 from gala.spec.parsing.problems import has_field
@@ -102,7 +101,7 @@ class RunPlan:
     learners: tuple[LearnerPlan, ...]
     """Ordered by rank."""
     ends_at: int | None = None
-    """Steps after which the run ends early; see `early_end`."""
+    """Steps after which the run ends early; see `gala.early_end`."""
     given_up: tuple[int, ...] = ()
     """GALA-SAC: the ranks that have failed for good, whose stored steps the others take; ascending."""
 
@@ -221,7 +220,7 @@ def plan(
         epoch: 0 at the start; the caller adds one with every change of the number of learners.
         uid: the run's identity, given by the launcher.
         address: returns a rank's address; by default its DNS name under the run's headless Service in a cluster.
-        ends_at: the result of `early_end`.
+        ends_at: the steps of an early end; see `gala.early_end`.
         given_up: the ranks that have failed for good.
     """
     spec = run.spec
@@ -248,18 +247,6 @@ def plan(
         ends_at=ends_at,
         given_up=tuple(rank for rank in range(spec.learners) if rank in given_up and traits.replays),
     )
-
-
-def early_end(spec: RunSpec, best_scores: Iterable[Score | None]) -> int | None:
-    """Return the first step count at which a best score reached `stopAtReturn`; None if none did or it is unset.
-
-    The learners are already past that step, so they stop as soon as they read the plan. Their current steps are not
-    used, because those change with every poll, and the same scores must give the same plan.
-    """
-    threshold = spec.evaluation.stop_at_return
-    if threshold is None:
-        return None
-    return min((best.global_steps for best in best_scores if best and best.mean_return >= threshold), default=None)
 
 
 def _find_peers(

@@ -11,9 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gala import names, topology
+from gala.early_end import EarlyEnd, find_signalled_end
 from gala.errors import SpecError
-from gala.formats.worker_status import Score
-from gala.plan import FEATURES, SEEDS_PER_LEARNER, Address, RunPlan, early_end, plan, simulator_seed
+from gala.formats.worker_status import EndSignals, Score
+from gala.plan import FEATURES, SEEDS_PER_LEARNER, Address, RunPlan, plan, simulator_seed
 from gala.spec import GalaRun, parse
 
 
@@ -40,10 +41,10 @@ def test_the_plan_survives_its_file(run: GalaRun, epoch: int, uid: object, ends_
 
 
 def test_a_run_ends_early_at_the_first_score_that_reaches_the_threshold() -> None:
-    scores = [None, Score(9.9, 100), Score(10.0, 300), Score(12.0, 500)]
-    assert early_end(a_run().spec, scores) is None
-    assert early_end(a_run(evaluation={"stopAtReturn": 10}).spec, scores) == 300
-    assert early_end(a_run(evaluation={"stopAtReturn": 12.5}).spec, scores) is None
+    scores = list(map(EndSignals, [None, Score(9.9, 100), Score(10.0, 300), Score(12.0, 500)]))
+    assert find_signalled_end(a_run().spec, scores) is None
+    assert find_signalled_end(a_run(evaluation={"stopAtReturn": 10}).spec, scores) == EarlyEnd(300, stop_at_return=10)
+    assert find_signalled_end(a_run(evaluation={"stopAtReturn": 12.5}).spec, scores) is None
     assert plan(a_run(totalSteps=1000)).total_steps == 1000
     assert plan(a_run(totalSteps=1000), ends_at=300).total_steps == 300
 

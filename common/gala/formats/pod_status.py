@@ -15,8 +15,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
+
+from pydantic.alias_generators import to_camel
 
 from gala import names
 from gala.errors import UsageError
@@ -88,16 +90,7 @@ class LearnerState:
 
     def to_json(self) -> dict[str, Any]:
         """Return the entry of `LEARNERS`."""
-        return {
-            "rank": self.rank,
-            "state": self.state,
-            "ready": self.ready,
-            "restarts": self.restarts,
-            "failures": self.failures,
-            "exitCode": self.exit_code,
-            "message": self.message,
-            "log": self.log,
-        }
+        return {to_camel(name): value for name, value in asdict(self).items()}
 
 
 def parse_learners(answer: Mapping[str, Any]) -> tuple[LearnerState, ...]:
