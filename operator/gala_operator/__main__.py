@@ -14,7 +14,6 @@ import os
 import signal
 import sys
 from collections.abc import Coroutine, Iterable
-from dataclasses import dataclass
 from typing import Any, Final
 
 import kopf
@@ -97,19 +96,15 @@ async def _prepare(cluster: KubeClient, elector: LeaderElector, settings: Operat
         health.is_ready = False
 
 
-@dataclass(frozen=True, kw_only=True, slots=True)
-class _Components:
-    """The components that only the leader runs."""
-
-    cache: Cache
-    queue: WorkQueue[Key]
-    poller: Poller
-    events: EventRecorder
-    controller: RunController
-    resync: Resync
-
-
-def _build_components(settings: OperatorSettings, cluster: KubeClient, metrics: Metrics, health: Health) -> _Components:
+async def _lead(
+    stop: asyncio.Event,
+    settings: OperatorSettings,
+    cluster: KubeClient,
+    elector: LeaderElector,
+    metrics: Metrics,
+    health: Health,
+) -> int:
+    """Run the leader's tasks until one of them ends. Return the exit code."""
     cache = Cache()
     queue = WorkQueue[Key](waited=metrics.queue_wait_seconds.observe)
     metrics.watch(cache, depth=lambda: len(queue))
@@ -135,31 +130,37 @@ def _build_components(settings: OperatorSettings, cluster: KubeClient, metrics: 
         namespaces=settings.namespaces,
         period_seconds=settings.resync_seconds,
     )
-    return _Components(cache=cache, queue=queue, poller=poller, events=events, controller=controller, resync=resync)
+    registry = handlers.register(
+        cache=cache,
+        add=queue.add,
+        add_urgent=queue.add_urgent,
+        relisted=resync.wake,
+        metrics=metrics,
+        configuration=load_configuration,
+    )
 
+    async def reconcile() -> None:
+        await resync.wait_for_sync()
+        health.is_ready = True
+        log.info("reconciling, %d runs at a time", settings.workers)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(queue.work(controller.reconcile, workers=settings.workers), name="queue")
+            group.create_task(resync.work(), name="resync")
+            group.create_task(poller.work(), name="poller")
+            group.create_task(events.work(), name="events")
 
-async def _lead(
-    stop: asyncio.Event,
-    settings: OperatorSettings,
-    cluster: KubeClient,
-    elector: LeaderElector,
-    metrics: Metrics,
-    health: Health,
-) -> int:
-    """Run the leader's tasks until one of them ends. Return the exit code."""
-    parts = _build_components(settings, cluster, metrics, health)
-    async with parts.poller:
+    async with poller:
         watches_stop = asyncio.Event()
-        watches = asyncio.create_task(_watch(parts, settings, metrics, stop, watches_stop))
+        watches = asyncio.create_task(_watch(registry, settings, stop, watches_stop))
         # These tasks must not run without the Lease or the watches, so they start last and stop first.
-        duties = {asyncio.create_task(_reconcile(parts, settings, health), name="reconcile")}
+        duties = {asyncio.create_task(reconcile(), name="reconcile")}
         if settings.leader_election:
             duties.add(asyncio.create_task(elector.hold(), name="lease"))
         stopped = asyncio.create_task(stop.wait(), name="stop")
         done, _ = await asyncio.wait({watches, stopped, *duties}, return_when=asyncio.FIRST_COMPLETED)
         health.is_ready = False
         await _cancel([stopped, *duties])
-        await parts.events.flush(STOP_SECONDS)
+        await events.flush(STOP_SECONDS)
         watches_stop.set()
         await asyncio.wait({watches}, timeout=STOP_SECONDS)
         await _cancel([watches])
@@ -172,36 +173,13 @@ async def _lead(
     return 1
 
 
-async def _reconcile(parts: _Components, settings: OperatorSettings, health: Health) -> None:
-    """Wait for the cache to sync, report readiness, and reconcile until cancelled."""
-    await parts.resync.wait_for_sync()
-    health.is_ready = True
-    log.info("reconciling, %d runs at a time", settings.workers)
-    async with asyncio.TaskGroup() as group:
-        group.create_task(parts.queue.work(parts.controller.reconcile, workers=settings.workers), name="queue")
-        group.create_task(parts.resync.work(), name="resync")
-        group.create_task(parts.poller.work(), name="poller")
-        group.create_task(parts.events.work(), name="events")
-
-
 async def _watch(
-    parts: _Components,
-    settings: OperatorSettings,
-    metrics: Metrics,
-    stop: asyncio.Event,
-    watches_stop: asyncio.Event,
+    registry: kopf.OperatorRegistry, settings: OperatorSettings, stop: asyncio.Event, watches_stop: asyncio.Event
 ) -> None:
     """Run kopf's embedded operator until `watches_stop` is set."""
     others = asyncio.all_tasks()
     tasks = await kopf.spawn_tasks(
-        registry=handlers.register(
-            cache=parts.cache,
-            add=parts.queue.add,
-            add_urgent=parts.queue.add_urgent,
-            relisted=parts.resync.wake,
-            metrics=metrics,
-            configuration=load_configuration,
-        ),
+        registry=registry,
         settings=handlers.build_watch_settings(),
         clusterwide=not settings.namespaces,
         namespaces=settings.namespaces,

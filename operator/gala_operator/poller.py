@@ -143,13 +143,14 @@ class Poller:
 
     async def _cycle(self, key: Key, polled: _PolledRun) -> None:
         try:
-            was_silent = self._cache.silent_pods(key), self._cache.silences(key)
+            before = self._cache.observed(key)
             answered = await self.poll(key, turn=polled.turn)
             polled.turn += 1
             # A starting learner is expected not to respond, so do not back off for it.
             silent = not answered and any(pod.ready for pod in self._cache.pods(key))
             polled.silent_cycles = min(polled.silent_cycles + 1, MAX_BACK_OFF_DOUBLINGS) if silent else 0
-            if answered or (self._cache.silent_pods(key), self._cache.silences(key)) != was_silent:
+            after = self._cache.observed(key)
+            if answered or (after.silent_pods, after.silences) != (before.silent_pods, before.silences):
                 polled.answered = True
                 self._add(key)
         except Exception:
@@ -217,11 +218,10 @@ class Poller:
 
     def _has_stall(self, key: Key) -> bool:
         """Return whether a learner in a ready pod is silent or stalled. The others may be too."""
-        ready = {pod.uid for pod in self._cache.pods(key) if pod.ready}
-        stalled = (progress for progress in self._cache.progress(key).values() if progress.stalled_seconds)
-        return not ready.isdisjoint(
-            [*(each.pod_uid for each in stalled), *(each.pod_uid for each in self._cache.silences(key).values())]
-        )
+        observed = self._cache.observed(key)
+        stalled = (progress for progress in observed.progress.values() if progress.stalled_seconds)
+        troubled = {each.pod_uid for each in stalled} | {each.pod_uid for each in observed.silences.values()}
+        return any(pod.ready and pod.uid in troubled for pod in observed.pods)
 
     def _is_eager(self, key: Key) -> bool:
         """Return whether the run's next transition depends on the next responses."""
@@ -231,7 +231,7 @@ class Poller:
         formed = run.recorded.condition("RingFormed").is_true
         if not formed or self._has_stall(key) or any(pod.role == names.ROLE_RESULTS for pod in self._cache.pods(key)):
             return True
-        known = self._cache.progress(key).values()
+        known = self._cache.observed(key).progress.values()
         if any(progress.state == "finished" for progress in known) or self._awaits_supervisor(key, run):
             return True
         total = run.recorded.ends_at_steps or number(run.document, "spec", "totalSteps")

@@ -41,16 +41,8 @@ class _Urgency(enum.IntEnum):
 class WorkQueue(Generic[K]):
     """A de-duplicating priority queue that serialises work per key."""
 
-    def __init__(
-        self,
-        *,
-        first_back_off: float = FIRST_BACK_OFF_SECONDS,
-        max_back_off: float = MAX_BACK_OFF_SECONDS,
-        waited: Callable[[float], None] = lambda seconds: None,
-    ) -> None:
+    def __init__(self, *, waited: Callable[[float], None] = lambda seconds: None) -> None:
         """`waited` is called with the seconds that each key waited for a worker."""
-        self._first_back_off = first_back_off
-        self._max_back_off = max_back_off
         self._waited = waited
         self._ready: dict[_Urgency, dict[K, None]] = {urgency: {} for urgency in _Urgency}
         """Ready keys by urgency, in insertion order."""
@@ -116,7 +108,7 @@ class WorkQueue(Generic[K]):
         """Requeue a failed key and return its back-off, which doubles until `forget`."""
         failures = self._failures.get(key, 0)
         self._failures[key] = failures + 1
-        seconds = min(self._first_back_off * 2.0 ** min(failures, 30), self._max_back_off)
+        seconds = min(FIRST_BACK_OFF_SECONDS * 2.0 ** min(failures, 30), MAX_BACK_OFF_SECONDS)
         seconds *= random.uniform(0.8, 1.2)  # jitter spreads keys that failed together
         self.add_after(key, seconds)
         return seconds

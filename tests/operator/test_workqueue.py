@@ -178,9 +178,14 @@ def test_no_more_keys_are_worked_on_than_there_are_workers() -> None:
     run(scenario)
 
 
-def test_a_failure_comes_back_after_a_back_off_that_doubles_and_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_failure_comes_back_after_a_back_off_that_doubles_and_is_logged(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(queue_module, "FIRST_BACK_OFF_SECONDS", 0.01)
+    monkeypatch.setattr(queue_module, "MAX_BACK_OFF_SECONDS", 0.04)
+
     async def scenario() -> None:
-        queue = WorkQueue[str](first_back_off=0.01, max_back_off=0.04)
+        queue = WorkQueue[str]()
         times: list[float] = []
         succeeded = asyncio.Event()
 
@@ -209,9 +214,10 @@ def test_a_failure_comes_back_after_a_back_off_that_doubles_and_is_logged(caplog
 
 def test_routine_shortens_a_back_off_to_some_seconds_and_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue_module, "ROUTINE_BACK_OFF_SECONDS", 0.05)
+    monkeypatch.setattr(queue_module, "FIRST_BACK_OFF_SECONDS", 60)
 
     async def scenario() -> None:
-        queue = WorkQueue[str](first_back_off=60)
+        queue = WorkQueue[str]()
         queue.retry("pong")
         queue.add_routine("pong")
         queue.add_routine("quake")
@@ -230,7 +236,7 @@ def test_routine_shortens_a_back_off_to_some_seconds_and_no_more(monkeypatch: py
 
 def test_back_off_is_bounded_for_ever() -> None:
     async def scenario() -> None:
-        queue = WorkQueue[str](first_back_off=1.0, max_back_off=60.0)
+        queue = WorkQueue[str]()
         assert all(queue.retry("pong") <= 72.0 for _ in range(2000))
 
     run(scenario)

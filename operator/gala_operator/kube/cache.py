@@ -7,7 +7,7 @@ loop's thread.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Final, cast
 
@@ -143,7 +143,7 @@ class Cache:
             disrupted_pods=dict(objects.disrupted_pods),
             supervisors=dict(objects.supervisors),
             silences=dict(objects.silences),
-            silent_pods=self.silent_pods(key),
+            silent_pods=frozenset(uid for uid, missed in objects.misses.items() if missed >= SILENT_POLLS),
         )
 
     def pods(self, key: Key) -> tuple[ObservedPod, ...]:
@@ -194,10 +194,6 @@ class Cache:
             began = before.began if (before := silences.get(rank)) and before.pod_uid == pod_uid else now
             silences[rank] = Silence(pod_uid=pod_uid, began=began, seconds=now - began)
 
-    def silences(self, key: Key) -> Mapping[int, Silence]:
-        """Return a copy of `Observed.silences`."""
-        return dict(self._peek(key).silences)
-
     def put_results(self, key: Key, results: ResultsProgress) -> None:
         """Store the results pod's response."""
         if key in self._stored[RUN]:
@@ -228,18 +224,10 @@ class Cache:
             objects = self._get_objects(key)
             objects.misses = {uid: objects.misses.get(uid, 0) + 1 for uid in missed}
 
-    def silent_pods(self, key: Key) -> frozenset[str]:
-        """Return `Observed.silent_pods`."""
-        return frozenset(uid for uid, missed in self._peek(key).misses.items() if missed >= SILENT_POLLS)
-
     def supervisor(self, key: Key, pod: ObservedPod) -> SupervisorReport | None:
         """Return the last response of this pod's supervisor, if there is one."""
         report = self._peek(key).supervisors.get(pod.name)
         return report if report is not None and report.pod_uid == pod.uid else None
-
-    def progress(self, key: Key) -> Mapping[int, LearnerProgress]:
-        """Return the learners' last responses by rank."""
-        return self._peek(key).progress
 
     def _peek(self, key: Key) -> _RunObjects:
         return self._objects.get(key) or _RunObjects()
