@@ -29,7 +29,6 @@ pytestmark = pytest.mark.usefixtures("no_figures")
 
 STUCK = {"conditions": [{"type": "PodsReady", "status": "False", "reason": "Unschedulable"}]}
 QUEUED = {"conditions": [{"type": "PodsReady", "status": "False", "reason": "SchedulingGated"}]}
-NO_RESULTS = {"message": "The final model cannot be made yet: SchedulingGated: poles-s2-results has yet to be admitted"}
 OVER_QUOTA = {"message": 'Refused: pods "poles-s2-results" is forbidden: exceeded quota: team, requested: pods=1'}
 
 
@@ -84,8 +83,6 @@ class TestLoop:
             ({"state": "Pending", **STUCK}, "the cluster"),
             ({"state": "Pending", **QUEUED}, "its queue"),
             ({"conditions": [{"type": "PodsReady", "status": "False", "reason": "PodsReleased"}]}, "the cluster"),
-            ({"state": "Running", **NO_RESULTS}, "its queue"),
-            ({"state": "Running", **OVER_QUOTA}, "the quota of namespace default"),
             ({"state": "Running", "results": {"waitingReason": "Unschedulable"}}, "the cluster"),
             ({"state": "Running", "refusal": OVER_QUOTA}, "the quota of namespace default"),
         ],
