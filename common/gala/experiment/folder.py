@@ -75,14 +75,6 @@ class ExperimentFolder:
         atomic.replace(path, loader.dump(dict(run.document)).encode(), private=may_hold_secrets(run.document))
         return path
 
-    def find_unlisted_runs(self, expected: set[str]) -> list[str]:
-        """Return the names of the runs in the folder that are not in `expected`."""
-        return sorted(
-            entry.name
-            for entry in self.path.iterdir()
-            if entry.name not in expected and (entry / names.RUN_FILE).is_file()
-        )
-
     def read_status(self, run: PlannedRun) -> RunProgress:
         """Return a run's status on disk. An active run reads as interrupted, since its files look the same."""
         directory = self.run_directory(run.name)

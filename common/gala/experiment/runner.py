@@ -286,11 +286,6 @@ class _Runner:
         where = summaries.format_path(self._folder.path)
         runs = format_plural(len(self._runs), "run")
         self._display.log(f"{self._index.name}: {runs}{already_done}; output goes to {where}")
-        unlisted = self._folder.find_unlisted_runs({run.name for run in self._runs})
-        if unlisted:
-            named = ", ".join(unlisted[:MAX_NAMED]) + (", ..." if len(unlisted) > MAX_NAMED else "")
-            runs, are = format_plural(len(unlisted), "run"), "is" if len(unlisted) == 1 else "are"
-            self._display.log(f"{runs} in the folder {are} not in this definition and {are} left unchanged: {named}")
         if self._backend.side_by_side > 1:
             self._display.log(
                 f"up to {self._backend.side_by_side} runs share this machine: "

@@ -284,8 +284,8 @@ def test_more_seeds_add_runs_and_fewer_leave_them(workspace: Workspace) -> None:
     workspace.wait_for_exit(workspace.gala("--set", "spec.matrix.seed=[1, 2]"), 0)
     workspace.wait_for_exit(workspace.gala(), 0)
     assert [len(workspace.events(f"poles-s{seed}")) for seed in (1, 2, 3)] == [1, 1, 1]
-    text = workspace.wait_for_exit(workspace.gala("--set", "spec.matrix.seed=[2]"), 0)
-    assert "2 runs in the folder are not in this definition and are left unchanged: poles-s1, poles-s3" in text
+    workspace.wait_for_exit(workspace.gala("--set", "spec.matrix.seed=[2]"), 0)
+    assert all((workspace.experiment / f"poles-s{seed}/run.json").is_file() for seed in (1, 3))
     assert list(workspace.states()) == ["poles-s2"]
 
 
