@@ -83,10 +83,15 @@ def explain_failure(run: RunView, error: GalaError) -> GalaError:
 def download_files(run: RunView, folder: Path, paths: re.Pattern[str]) -> list[str]:
     """Download the run's stored files whose paths match into `folder`, and return those paths.
 
+    A file that the folder already has at its stored size is skipped.
+
     Raises: GalaError, OSError.
     """
     try:
         check_identity(run)
-        return storage.download_run(run.storage_uri, folder, include=lambda path: bool(paths.fullmatch(path)))
+        listed = storage.RunFiles(storage.open_store(run.storage_uri))
+        sizes = {path: file.size for path, file in listed.files.items() if paths.fullmatch(path)}
+        current = {path for path in sizes if (folder / path).exists() and (folder / path).stat().st_size == sizes[path]}
+        return [path for path in sizes if path in current or listed.download(path, folder / path)]
     except GalaError as error:
         raise explain_failure(run, error) from error
