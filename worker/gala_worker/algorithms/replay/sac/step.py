@@ -6,6 +6,7 @@ The critics, the actor and the temperature are in one vector, and make one step 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 import torch
@@ -50,7 +51,7 @@ class SAC:
         self._trunks = [policy.get_parameter(it).detach() for it in flat.trainable_names if it.startswith(trunks)]
         self._earlier = [torch.empty_like(each) for each in self._trunks]
         self._checks_moments = hyper.reward_range is not None
-        self._differentiate = self.differentiate
+        self._differentiate: Callable[[Minibatch], Losses] = self.differentiate
         if mlp_gradient.is_supported(policy, compute_type):
             by_hand = mlp_gradient.MlpGradient(policy, flat, self.curve)
             self._differentiate = lambda it: by_hand.differentiate(it, self.target_entropy, self.pull, self.cooling)
