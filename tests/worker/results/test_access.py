@@ -15,8 +15,7 @@ from gala.formats.access import OPEN_PATHS, digest, to_headers
 from gala.hosts import credentials
 from gala.hosts.protocol import CERTIFICATE_NAME
 from gala.support.http_server import MAX_CONNECTIONS
-from gala_worker.observability.downloads import Downloads
-from gala_worker.pod.files import FilesServer
+from gala_worker.observability.downloads import Downloads, FilesServer
 from gala_worker.results import pipeline
 from gala_worker.results.download import copy_result, download_all
 from gala_worker.results.hosted import HostedResults

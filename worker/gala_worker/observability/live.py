@@ -5,7 +5,6 @@ The functions read the disk, so the server calls them on another thread.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import hashlib
 import os
@@ -16,10 +15,9 @@ from typing import Any, BinaryIO, Final
 
 from gala import names
 from gala.formats import frozen_files, live_files
-from gala_worker.observability.downloads import list_event_files
+from gala_worker.observability.downloads import list_event_files, read_chunks
 from gala_worker.observability.metrics import MAX_PARTIAL_LINE
 
-_CHUNK_BYTES: Final = 256 << 10
 _FIRST_LINE_BYTES: Final = 4096
 
 
@@ -51,12 +49,10 @@ class LiveFile:
             return self.num_bytes - offset
         return (self._last_line_end(offset, end) if self._has_lines else end) - offset
 
-    async def chunks(self, offset: int, num_bytes: int) -> AsyncGenerator[bytes, None]:
+    def chunks(self, offset: int, num_bytes: int) -> AsyncGenerator[bytes, None]:
         """Yield `num_bytes` from `offset` in chunks, reading on another thread."""
         self._file.seek(offset)
-        while chunk := await asyncio.to_thread(self._file.read, min(_CHUNK_BYTES, num_bytes)):
-            num_bytes -= len(chunk)
-            yield chunk
+        return read_chunks(self._file, num_bytes)
 
     def close(self) -> None:
         self._file.close()

@@ -31,11 +31,10 @@ from aiohttp import web
 
 from gala.formats import live_files, worker_status
 from gala_worker.observability import live
-from gala_worker.observability.downloads import Downloads, read_chunks
+from gala_worker.observability.downloads import OCTETS, Downloads, FilesServer
 from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.observability.metrics import to_json
 from gala_worker.system.network.access import NOBODY, Access
-from gala_worker.system.network.http_server import WorkerServer
 
 READY_STATES: Final = frozenset({"training", "waiting"})
 MAX_HOLD_FACTOR: Final = 30
@@ -56,7 +55,7 @@ class ResultsHost(Protocol):
         """Return the archive's chunks and length; None until the model is made."""
 
 
-class StatusServer(WorkerServer):
+class StatusServer(FilesServer):
     """Serves one worker. `status` returns at least `state`: starting, training, waiting, stopping or finished."""
 
     def __init__(
@@ -74,12 +73,11 @@ class StatusServer(WorkerServer):
         Args:
             learner_dir: the folder that /live serves from; without it, /live answers 404.
         """
-        super().__init__(address, access)
+        super().__init__(address, None, access)
         self._learner_dir = learner_dir
         self._status = status
         self._exposition = exposition
         self._health_error = heartbeat.health_error
-        self._downloads: Downloads | None = None
         self._release: Callable[[], None] | None = None
         self._results: ResultsHost | None = None
         self._holding_since = self._last_polled = time.monotonic()
@@ -107,8 +105,7 @@ class StatusServer(WorkerServer):
             web.get("/status", self._get_status),
             web.get(live_files.ROUTE, self._get_live_files),
             web.get(live_files.ROUTE + "/{path:.+}", self._get_live_file, allow_head=False),
-            web.get("/files", self._get_files),
-            web.get("/files/{path:.+}", self._get_file, allow_head=False),
+            *super().routes(),
             web.post("/release", self._post_release),
             web.post("/finalize", self._post_finalize),
             web.get("/archive", self._get_archive, allow_head=False),
@@ -150,21 +147,7 @@ class StatusServer(WorkerServer):
             if offset > file.num_bytes:
                 raise web.HTTPRequestRangeNotSatisfiable(text=f"the file has {file.num_bytes} bytes\n")
             size = await asyncio.to_thread(file.answer_bytes, offset)
-            return await self.stream(
-                request, file.chunks(offset, size), num_bytes=size, content_type="application/octet-stream"
-            )
-
-    async def _get_files(self, request: web.Request) -> web.Response:
-        return web.json_response(self._require_downloads().listing())
-
-    async def _get_file(self, request: web.Request) -> web.StreamResponse:
-        found = self._require_downloads().find(request.match_info["path"])
-        if found is None:
-            raise web.HTTPNotFound(text="no such file is served\n")
-        path, size = found
-        return await self.stream(
-            request, read_chunks(path, size), num_bytes=size, content_type="application/octet-stream"
-        )
+            return await self.stream(request, file.chunks(offset, size), num_bytes=size, content_type=OCTETS)
 
     async def _post_release(self, request: web.Request) -> web.Response:
         self._require_downloads()

@@ -10,41 +10,13 @@ import asyncio
 import os
 import signal
 import sys
-from collections.abc import Iterable
-
-from aiohttp import web
 
 from gala import names
 from gala.errors import GalaError
 from gala.placement import pods
 from gala.plan import RunPlan
-from gala_worker.observability.downloads import Downloads, read_chunks
+from gala_worker.observability.downloads import Downloads, FilesServer
 from gala_worker.system.config import WorkerConfig
-from gala_worker.system.network.access import Access
-from gala_worker.system.network.http_server import WorkerServer
-
-
-class FilesServer(WorkerServer):
-    """Serves one learner's folder."""
-
-    def __init__(self, address: str, downloads: Downloads, access: Access) -> None:
-        """`address` is `host:port`."""
-        super().__init__(address, access)
-        self._downloads = downloads
-
-    def routes(self) -> Iterable[web.RouteDef]:
-        """Return all routes except /healthz, which the base class serves."""
-        return web.get("/files", self._get_files), web.get("/files/{path:.+}", self._get_file, allow_head=False)
-
-    async def _get_files(self, request: web.Request) -> web.Response:
-        return web.json_response(self._downloads.listing())
-
-    async def _get_file(self, request: web.Request) -> web.StreamResponse:
-        if (found := self._downloads.find(request.match_info["path"])) is None:
-            raise web.HTTPNotFound(text="no such file is served\n")
-        return await self.stream(
-            request, read_chunks(*found), num_bytes=found[1], content_type="application/octet-stream"
-        )
 
 
 async def serve(config: WorkerConfig) -> None:

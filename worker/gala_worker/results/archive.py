@@ -56,9 +56,10 @@ class Archive:
         for path, size, header in self._members:
             yield header
             left = size
-            async for chunk in read_chunks(path, size):
-                left -= len(chunk)
-                yield chunk
+            with path.open("rb") as file:
+                async for chunk in read_chunks(file, size):
+                    left -= len(chunk)
+                    yield chunk
             yield b"\0" * (_padded(size) - size + left)
         yield _END
 
