@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import math
 
 import numpy as np
@@ -100,9 +99,7 @@ def corrupted(name: str, value: float, *, actions: str = "discrete", recurrent: 
     """Return a payload with one value of one field replaced."""
     form = layout(VECTOR, actions, recurrent=recurrent)
     payload = bytearray(sent(rollout(VECTOR, actions, recurrent=recurrent), form))
-    field = next(field for field in form._fields if field.name == name)
-    window = memoryview(payload)[field.offset : field.offset + field.num_bytes]
-    np.frombuffer(window, field.dtype)[-1:] = value
+    np.frombuffer(payload, form._record)[name].flat[-1] = value
     return bytes(payload)
 
 
@@ -176,7 +173,5 @@ def test_noise_of_the_right_size_is_refused_without_a_warning(seed: int) -> None
 
 def test_equal_runs_have_equal_layouts_and_every_number_is_aligned() -> None:
     form = layout(ATARI, "box", recurrent=True)
-    assert [dataclasses.astuple(f) for f in form._fields] == [
-        dataclasses.astuple(f) for f in layout(ATARI, "box", recurrent=True)._fields
-    ]
-    assert all(field.offset % field.dtype.itemsize == 0 for field in form._fields)
+    assert form._record == layout(ATARI, "box", recurrent=True)._record
+    assert all(offset % field.base.itemsize == 0 for field, offset in form._record.fields.values())

@@ -32,7 +32,7 @@ def _make_layout(setup: Setup, acting: PolicySetup) -> RolloutLayout:
     spec, state = setup.plan.spec, acting.policy.initial_state(1)
     return RolloutLayout(
         spec.hyperparameters.rollout_length,
-        acting.num_rows or spec.environment.simulators,
+        acting.num_rows,
         acting.observation_space,
         acting.policy.actions,
         state_size=None if state is None else state.shape[1],
@@ -45,7 +45,7 @@ class ImpalaLearner(ParameterServer):
 
     def __init__(self, setup: Setup, acting: PolicySetup) -> None:
         self._layout = _make_layout(setup, acting)
-        self._num_rows = acting.num_rows or setup.plan.spec.environment.simulators
+        self._num_rows = acting.num_rows
         super().__init__(setup, contribution_bytes=self._layout.num_bytes, inspect=self._layout.inspect)
         self._learner = Impala(acting.policy, setup.flat, setup.plan.spec.hyperparameters, acting.compute_type)
         self._gathered: list[tuple[Contribution, Arrays]] = []

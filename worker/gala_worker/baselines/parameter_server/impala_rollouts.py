@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 import gymnasium
@@ -25,6 +24,7 @@ from gala.errors import MessageError, NotFiniteError
 from gala_worker.environments.spaces.packing import MaskedSpace, PackedSpace
 from gala_worker.model.distributions import ActionDistribution
 from gala_worker.rollout import Rollout
+from gala_worker.rollout.actors import to_device
 from gala_worker.transport.messages import Reason, Refusal
 
 Arrays = dict[str, npt.NDArray[Any]]
@@ -81,18 +81,6 @@ class RolloutBatch(NamedTuple):
         )
 
 
-@dataclass(frozen=True, slots=True)
-class _Field:
-    name: str
-    shape: tuple[int, ...]
-    dtype: np.dtype[Any]
-    offset: int
-
-    @property
-    def num_bytes(self) -> int:
-        return math.prod(self.shape) * self.dtype.itemsize
-
-
 class RolloutLayout:
     """Encodes, decodes and validates contributions. Equal arguments give the same layout on both sides."""
 
@@ -132,12 +120,9 @@ class RolloutLayout:
         }
         if state_size is not None:
             shapes["state"] = ((simulators, state_size), "<f4")
-        fields, offset = [], 0
-        for name, (shape, code) in sorted(shapes.items(), key=lambda item: -np.dtype(item[1][1]).itemsize):
-            fields.append(_Field(name, shape, np.dtype(code), offset))
-            offset += fields[-1].num_bytes
-        self._fields = tuple(fields)
-        self.num_bytes = offset
+        widest_first = sorted(shapes.items(), key=lambda item: -np.dtype(item[1][1]).itemsize)
+        self._record = np.dtype([(name, code, shape) for name, (shape, code) in widest_first])
+        self.num_bytes = self._record.itemsize
         """The size of every contribution."""
 
     def encode(self, rollout: RolloutBatch) -> list[memoryview]:
@@ -147,17 +132,15 @@ class RolloutLayout:
             ValueError: the rollout does not match the layout.
         """
         parts = []
-        for field in self._fields:
-            tensor: Tensor | None = getattr(rollout, field.name)
+        for name in self._record.names or ():
+            field, tensor = self._record[name], getattr(rollout, name)
             if tensor is None:
-                raise ValueError(f"the rollout has no {field.name}")
+                raise ValueError(f"the rollout has no {name}")
             if tensor.dtype == torch.bool:
                 tensor = tensor.view(torch.uint8)
             array = np.ascontiguousarray(tensor.detach().cpu().numpy())
-            if array.shape != field.shape or array.dtype != field.dtype:
-                raise ValueError(
-                    f"{field.name} must be {field.dtype} {list(field.shape)}, got {array.dtype} {list(array.shape)}"
-                )
+            if array.shape != field.shape or array.dtype != field.base:
+                raise ValueError(f"{name} must be {field.base} {field.shape}, got {array.dtype} {array.shape}")
             parts.append(memoryview(array.data).cast("B"))
         return parts
 
@@ -184,20 +167,19 @@ class RolloutLayout:
         if len(content) != self.num_bytes:
             raise MessageError(f"the rollout has {len(content):,} bytes instead of {self.num_bytes:,}")
         arrays: Arrays = {}
-        for field in self._fields:
-            window = content[field.offset : field.offset + field.num_bytes]
-            array = np.frombuffer(window, field.dtype).reshape(field.shape)
-            if field.name in _FLAGS:
+        for name in self._record.names or ():
+            array = np.frombuffer(content, self._record)[name][0]
+            if name in _FLAGS:
                 if array.max() > 1:
-                    raise MessageError(f"{field.name} in the rollout must be 0 or 1")
+                    raise MessageError(f"{name} in the rollout must be 0 or 1")
                 array = array.view(np.bool_)
-            elif field.dtype.kind == "f" and not np.isfinite(array).all():
-                raise NotFiniteError(f"{field.name} in the rollout must be finite")
-            elif field.dtype.kind == "f" and np.abs(array).max() > (limit := self._limits.get(field.name, math.inf)):
-                raise MessageError(f"{field.name} in the rollout must be at most {limit:g} in magnitude")
-            elif field.name == "observations" and self._packed and not np.isfinite(self._packed.floats(array)).all():
+            elif array.dtype.kind == "f" and not np.isfinite(array).all():
+                raise NotFiniteError(f"{name} in the rollout must be finite")
+            elif array.dtype.kind == "f" and np.abs(array).max() > (limit := self._limits.get(name, math.inf)):
+                raise MessageError(f"{name} in the rollout must be at most {limit:g} in magnitude")
+            elif name == "observations" and self._packed and not np.isfinite(self._packed.floats(array)).all():
                 raise NotFiniteError("observations in the rollout must be finite")
-            arrays[field.name] = array
+            arrays[name] = array
         self._check_actions(arrays)
         num_valid = int(np.count_nonzero(arrays["valid"]))
         if num_steps is not None and num_valid != num_steps:
@@ -217,10 +199,7 @@ class RolloutLayout:
         """Copy decoded rollouts, in order, into one batch on `device`."""
 
         def joined(name: str, axis: int) -> Tensor:
-            tensor = torch.from_numpy(np.concatenate([arrays[name] for arrays in rollouts], axis))
-            if device.type == "cuda":
-                return tensor.pin_memory().to(device, non_blocking=True)
-            return tensor
+            return to_device(np.concatenate([arrays[name] for arrays in rollouts], axis), device, copy=False)
 
         names = [name for name in RolloutBatch._fields if name != "state"]
         state = joined("state", 0) if "state" in rollouts[0] else None
