@@ -22,4 +22,5 @@ def test_only_the_edges_between_pods_cross_the_network(ring, per_pod, shared):
         for sender, edge in peer._neighbours.in_peers.edges.items()
         if edge.session is not None
     }
-    assert {edge for edge, session in edges.items() if session._mapper and session._mapper._views} == shared
+    mappers = {edge: session._mapper for edge, session in edges.items() if session._mapper}
+    assert {edge for edge, mapper in mappers.items() if mapper.view.cache_info().currsize} == shared

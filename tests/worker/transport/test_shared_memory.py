@@ -91,7 +91,7 @@ def test_a_descriptor_that_is_used_again_is_not_taken_for_the_memory_before(mapp
 def test_the_number_of_cached_mappings_is_bounded(mapper):
     for _ in range(3 * MAX_VIEWS):
         view(mapper, SharedSegment(16))
-    assert len(mapper._views) == MAX_VIEWS
+    assert mapper.view.cache_info().currsize == MAX_VIEWS
 
 
 # ------------------------------------------------------------------ validation and fallback

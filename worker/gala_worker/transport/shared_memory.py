@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import ctypes
 import fcntl
+import functools
 import itertools
 import mmap
 import os
 import weakref
-from collections import OrderedDict
 from pathlib import Path
 from typing import Final
 
@@ -70,21 +70,15 @@ class SegmentMapper:
     """Maps the segments of one neighbour process and caches the `MAX_VIEWS` most recently used."""
 
     def __init__(self, process: int) -> None:
-        self._process = process
-        self._views: OrderedDict[int, Tensor] = OrderedDict()
+        @functools.lru_cache(MAX_VIEWS)
+        def view(descriptor: int, serial: int, num_bytes: int, dtype: torch.dtype) -> Tensor:
+            """Return a segment's contents as a vector. Do not write to it. `serial` tells a reused descriptor apart.
 
-    def view(self, descriptor: int, serial: int, num_bytes: int, dtype: torch.dtype) -> Tensor:
-        """Return a segment's contents as a vector. Do not write to it.
+            Raises: GossipError unless the descriptor is a sealed segment of exactly this size.
+            """
+            return torch.frombuffer(map_segment(process, descriptor, num_bytes), dtype=dtype)
 
-        Raises: GossipError unless the descriptor is a sealed segment of exactly this size.
-        """
-        known = self._views.pop(serial, None)
-        if known is None:
-            known = torch.frombuffer(map_segment(self._process, descriptor, num_bytes), dtype=dtype)
-        self._views[serial] = known
-        if len(self._views) > MAX_VIEWS:
-            self._views.popitem(last=False)
-        return known
+        self.view = view
 
 
 def map_segment(process: int, descriptor: int, num_bytes: int) -> mmap.mmap:
