@@ -230,7 +230,7 @@ def test_without_the_extra_it_says_what_to_install(
     file = run.directory / "test.onnx"
     assert export.main([str(run.directory), str(file)]) == 2
     message = capsys.readouterr().err
-    assert message.startswith("error: gala export needs the export extra")
+    assert message.startswith("error: gala export needs the [export] extra")
     assert describe_installation("export") in message
     assert len(message.splitlines()) == 1
     assert not file.exists()

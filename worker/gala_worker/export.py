@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from gala.errors import UsageError
+from gala.errors import UsageError, require_extra
 from gala.support import atomic
 from gala.support.installation import installed_version
 from gala_worker.system.lifecycle.entrypoint import run_command
@@ -51,7 +51,7 @@ def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool, trained: bo
         from gala_worker.players import enter_code_folder, load_best, load_newest, open_plan
         from gala_worker.system import files
     files.check_file(file, str(file), [".onnx"])
-    onnx_export.check_installed()
+    require_extra("export", "gala export")
     target = file.absolute()  # an environment may change the working directory
     plan = open_plan(run_dir)
     enter_code_folder()

@@ -250,9 +250,6 @@ class _ParameterTarget(Evaluator):
     def play(self, *arguments: Any, **options: Any) -> NoReturn:
         raise TypeError("a predictor has no simulators to evaluate in")
 
-    def close(self) -> None:
-        pass
-
 
 @torch.inference_mode(False)  # the caller's would give tensors that work only in that mode
 def load_predictor(

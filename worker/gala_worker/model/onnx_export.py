@@ -28,7 +28,7 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
-from gala.errors import SimulatorError, UsageError, describe_exception, describe_installation
+from gala.errors import SimulatorError, UsageError, describe_exception
 from gala_worker.environments.creation.control.correction import ACTION_KEY, compute_change
 from gala_worker.environments.spaces.actions import list_parts
 from gala_worker.environments.spaces.observations import (
@@ -59,15 +59,6 @@ _OTHER_INPUTS: Final = {
     "action_mask": "true for the legal actions",
     "binary_mask": "optional; for each binary action 0 for off, 1 for on and 2 for either",
 }
-
-
-def check_installed() -> None:
-    """Raise UsageError if the [export] extra is not installed."""
-    try:
-        import onnxscript
-    except ImportError as error:
-        raise UsageError(f"gala export needs the export extra; {describe_installation('export')} ({error})") from error
-    del onnxscript
 
 
 class _Correction(NamedTuple):
