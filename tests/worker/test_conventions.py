@@ -29,7 +29,7 @@ def make_flat(low=(-1.0,), high=(1.0,)):
 
 def save(path, flat, version=2):
     spec = make_plan().spec.with_conventions(version)
-    return model_file.save_model(path, flat.tensors(), flat.schema.hash, spec, {}, description=flat.schema.description)
+    return model_file.save_model(path, model_file.StoredModel.create(flat.schema, flat.tensors(), {}), spec)
 
 
 def test_only_a_marked_run_has_the_current_conventions(tmp_path):

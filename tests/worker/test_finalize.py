@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import math
 import os
@@ -184,7 +185,7 @@ def spoil_with_other_tensors(run: Run, change: Callable[[dict[str, torch.Tensor]
     path = run.export(1, 9.0)
     model = model_file.load_model(path)
     change(model.tensors)
-    model_file.save_model(path, model.tensors, model.schema_hash, run.plan.spec, model.record)
+    model_file.save_model(path, dataclasses.replace(model, description=None, omitted=None), run.plan.spec)
     return "another network"
 
 

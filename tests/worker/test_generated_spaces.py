@@ -211,7 +211,7 @@ def join_masks(played, space, kind):
 @pytest.mark.parametrize("case", [*range(96), 194])
 def test_a_loaded_model_acts_as_in_training_whatever_the_order_of_the_keys(played, tmp_path):
     flat, path = FlatState(played.policy, played.policy.gossiped_buffers()), tmp_path / "model.safetensors"
-    model_file.save_model(path, flat.tensors(), flat.schema.hash, played.run, {}, description=flat.schema.description)
+    model_file.save_model(path, model_file.StoredModel.create(flat.schema, flat.tensors(), {}), played.run)
     observations, actions = (
         map_space(lambda part, _: part, space, spaces.Dict, spaces.Tuple)
         for space in (played.env.observation_space, played.env.action_space)

@@ -20,7 +20,7 @@ from gala import names
 from gala.pickled import code_file
 from gala.pickled._originals import PinnedGlobals
 from gala.spec import parse
-from gala_worker.checkpointing.model_file import save_model
+from gala_worker.checkpointing.model_file import StoredModel, save_model
 from gala_worker.evaluation.spaces_probe import get_spaces
 from gala_worker.inference.prediction import Predictor, TrainerPredictor
 from gala_worker.model.flat import FlatState
@@ -170,7 +170,14 @@ def load(script, store, tmp_path):
         tensors = {
             key: torch.full_like(each, bias) if key.endswith("bias") else each for key, each in flat.tensors().items()
         }
-        return gala.load(save_model(tmp_path / names.MODEL_FILE, tensors, flat.schema.hash, spec, {}), env)
+        return gala.load(
+            save_model(
+                tmp_path / names.MODEL_FILE,
+                StoredModel(tensors=tensors, schema_hash=flat.schema.hash, spec={}, record={}),
+                spec,
+            ),
+            env,
+        )
 
     return load
 

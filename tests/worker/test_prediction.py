@@ -38,7 +38,7 @@ def save(tmp_path):
         )
         flat = FlatState(network, network.gossiped_buffers())
         path = tmp_path / "model.safetensors"
-        model_file.save_model(path, flat.tensors(), flat.schema.hash, run, {}, description=flat.schema.description)
+        model_file.save_model(path, model_file.StoredModel.create(flat.schema, flat.tensors(), {}), run)
         return path, SimpleNamespace(observation_space=observation_space, action_space=action_space)
 
     return write

@@ -95,7 +95,8 @@ class Run:
         path = model_file.export_model(self.learner(rank), self.flat, made, rank, counters, weight=weight)
         if record is not None:
             model = model_file.load_model(path)
-            model_file.save_model(path, model.tensors, model.schema_hash, made.spec, {**model.record, **record})
+            changed = replace(model, record={**model.record, **record}, description=None, omitted=None)
+            model_file.save_model(path, changed, made.spec)
         return path
 
     def keep_best(self, rank: int, offset: float, score: float, *, uid: str = "uid-1") -> Path:

@@ -11,7 +11,7 @@ from encoder_cases import Trace, Versioned
 from gala.pickled import code_file
 from gala.spec import RunSpec
 from gala_worker.checkpointing.declared import start_from
-from gala_worker.checkpointing.model_file import save_model
+from gala_worker.checkpointing.model_file import StoredModel, save_model
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.model import make_policy
 from gala_worker.model.actor import read_tensors
@@ -60,7 +60,7 @@ def start(tmp_path):
             start_from(str(file), flat, spec, lambda seed, spec: read_tensors(build(seed, spec)))
         else:
             flat.trainable += 0.25  # its training
-        save_model(file, flat.tensors(), flat.schema.hash, spec, {}, description=flat.schema.description)
+        save_model(file, StoredModel.create(flat.schema, flat.tensors(), {}), spec)
         return made, before, flat.tensors()
 
     return start

@@ -122,7 +122,11 @@ def test_it_learns_from_a_dict_and_gala_load_plays_its_policy(tmp_path: Path, mo
     seed_rngs(0)
     for _ in range(500):
         trainer.update(0.0)
-    path = model_file.save_model(tmp_path / "model.safetensors", flat.tensors(), flat.schema.hash, spec, {})
+    path = model_file.save_model(
+        tmp_path / "model.safetensors",
+        model_file.StoredModel(tensors=flat.tensors(), schema_hash=flat.schema.hash, spec={}, record={}),
+        spec,
+    )
 
     model = gala.load(path)
     assert play(model, Reach()) > -2  # standing still scores -8

@@ -15,7 +15,7 @@ from torch import Tensor
 from gala import names
 from gala.errors import UsageError
 from gala.spec import Policy, RunSpec, parse
-from gala_worker.checkpointing.model_file import load_model, load_pretrained, save_model
+from gala_worker.checkpointing.model_file import StoredModel, load_model, load_pretrained, save_model
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.model import ActivationCache, make_policy
 from gala_worker.model.cache.sparse_trunk import SparseTrunk
@@ -169,7 +169,11 @@ def test_a_pretrained_model_with_the_other_setting_is_told_its_own(tmp_path: Pat
         return FlatState(policy, policy.gossiped_buffers()), run
 
     (trained, old), (flat, new) = build(was_normalised), build(not was_normalised)
-    path = save_model(tmp_path / names.MODEL_FILE, trained.tensors(), trained.schema.hash, old, {})
+    path = save_model(
+        tmp_path / names.MODEL_FILE,
+        StoredModel(tensors=trained.tensors(), schema_hash=trained.schema.hash, spec={}, record={}),
+        old,
+    )
     with pytest.raises(UsageError, match=f"set spec.policy.normalizeImages: {str(was_normalised).lower()}"):
         load_pretrained(str(path), flat, spec=new)
     load_pretrained(str(path), trained, spec=old)

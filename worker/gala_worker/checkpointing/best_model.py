@@ -33,10 +33,10 @@ MODEL: Final = f"{names.BEST_DIRECTORY}/{names.MODEL_FILE}"
 """Relative to a learner's folder, or to the run's."""
 
 
-def read_score(record: Mapping[str, Any], plan: RunPlan) -> float:
-    """Return the mean return in a model's record; minus infinity if it has none or belongs to another run."""
+def read_score(record: Mapping[str, Any], *uids: object) -> float:
+    """Return the mean return in a model's record; minus infinity if it has none or its uid is not among `uids`."""
     mean_return = number(record, "evaluation", "meanReturn")
-    return -math.inf if mean_return is None or record.get("uid") != plan.run_uid else mean_return
+    return -math.inf if mean_return is None or record.get("uid") not in uids else mean_return
 
 
 def save_if_better(
@@ -53,33 +53,25 @@ def save_if_better(
         OSError: the model cannot be written.
     """
     try:
-        before = read_score(load_model(learner_dir / MODEL, flat.schema).record, plan)
+        before = read_score(load_model(learner_dir / MODEL, flat.schema).record, plan.run_uid)
     except CheckpointError:  # missing or unusable
         before = -math.inf
-    if read_score(record, plan) > before:
-        directory = learner_dir / names.BEST_DIRECTORY
-        save_with_record(
-            directory,
-            flat.tensors(vector),
-            flat.schema.hash,
-            plan.spec,
-            record,
-            description=flat.schema.description,
-            frozen=frozen.store(vector) if frozen else None,
-        )
+    if read_score(record, plan.run_uid) > before:
+        model = StoredModel.create(flat.schema, flat.tensors(vector), record, frozen.store(vector) if frozen else None)
+        save_with_record(learner_dir / names.BEST_DIRECTORY, model, plan.spec)
 
 
 def find(run_dir: Path, plan: RunPlan, schema: Schema, built: Source = dict) -> StoredModel | None:
     """Return the run's best model so far, if any. Unusable files are skipped with a warning."""
-    best = None
+    best, best_score = None, -math.inf
     for path in [*run_dir.glob(MODEL), *sorted(run_dir.glob(f"learner-*/{MODEL}"))]:
         try:
             model = load_model(path, schema, built)
         except CheckpointError as error:
             log.warning("%s", error)
             continue
-        if read_score(model.record, plan) > (-math.inf if best is None else read_score(best.record, plan)):
-            best = model
+        if (score := read_score(model.record, plan.run_uid)) > best_score:
+            best, best_score = model, score
     return best
 
 
@@ -99,15 +91,8 @@ def publish(
     try:
         if best is not None:
             best = replace(best, record=complete(best.record))
-            save_with_record(
-                directory,
-                best.tensors,
-                schema.hash,
-                plan.spec,
-                best.record,
-                description=schema.description,
-                frozen=None if is_published_whole(plan) else best.omitted,
-            )
+            omitted = None if is_published_whole(plan) else best.omitted
+            save_with_record(directory, StoredModel.create(schema, best.tensors, best.record, omitted), plan.spec)
         elif directory.exists():  # left by an earlier run on the same volume
             shutil.rmtree(directory)
     except OSError as error:

@@ -88,6 +88,20 @@ class StoredModel:
     frozen: Reference | None = None
     """The tensors that its learner has kept frozen, in the file or not."""
 
+    @classmethod
+    def create(
+        cls, schema: Schema, tensors: Mapping[str, Tensor], record: Mapping[str, Any], omitted: Reference | None = None
+    ) -> StoredModel:
+        """Return the tensors of a policy with this schema, to be saved."""
+        return cls(
+            tensors=dict(tensors),
+            schema_hash=schema.hash,
+            spec={},
+            record=dict(record),
+            description=schema.description,
+            omitted=omitted,
+        )
+
     def complete(self, path: Path, built: Source = dict) -> StoredModel:
         """Return the model of `path` with its frozen weights; see `Reference.find`. Raises: CheckpointError."""
         try:
@@ -145,44 +159,22 @@ def export_model(
         OSError: the write failed.
     """
     record = make_record(plan, rank, counters, weight) | ({_KEPT: kept.to_json()} if kept and kept != frozen else {})
-    directory, schema = learner_dir / names.FINAL_DIRECTORY, flat.schema
-    return save_with_record(
-        directory, flat.tensors(), schema.hash, plan.spec, record, description=schema.description, frozen=frozen
-    )
+    model = StoredModel.create(flat.schema, flat.tensors(), record, frozen)
+    return save_with_record(learner_dir / names.FINAL_DIRECTORY, model, plan.spec)
 
 
-def save_with_record(
-    directory: Path,
-    tensors: Mapping[str, Tensor],
-    schema_hash: str,
-    spec: RunSpec,
-    record: Mapping[str, Any],
-    *,
-    description: ModelDescription | None = None,
-    frozen: Reference | None = None,
-) -> Path:
+def save_with_record(directory: Path, model: StoredModel, spec: RunSpec) -> Path:
     """Write `model.safetensors` and the human-readable `model.json` into `directory`, each atomically."""
-    path = save_model(
-        directory / names.MODEL_FILE, tensors, schema_hash, spec, record, description=description, frozen=frozen
-    )
-    text = json.dumps({"schema": schema_hash, **record}, indent=2) + "\n"
+    path = save_model(directory / names.MODEL_FILE, model, spec)
+    text = json.dumps({"schema": model.schema_hash, **model.record}, indent=2) + "\n"
     atomic.replace(directory / names.MODEL_RECORD_FILE, text.encode())
     return path
 
 
-def save_model(
-    path: Path,
-    tensors: Mapping[str, Tensor],
-    schema_hash: str,
-    spec: RunSpec,
-    record: Mapping[str, Any],
-    *,
-    description: ModelDescription | None = None,
-    frozen: Reference | None = None,
-) -> Path:
-    """Write a model file atomically, creating its folder. `description` is that of the policy's schema."""
+def save_model(path: Path, model: StoredModel, spec: RunSpec) -> Path:
+    """Write a model file atomically, creating its folder. It gets `spec`, and leaves out the `omitted` tensors."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    atomic.replace(path, _serialise(tensors, schema_hash, spec, record, description, frozen))
+    atomic.replace(path, _serialise(model, spec))
     return path
 
 
@@ -190,31 +182,23 @@ def read_whole(path: Path, spec: RunSpec) -> bytes:
     """Return the content of a run's model file, with its frozen weights. Raises: OSError, CheckpointError."""
     if model_card.FROZEN_WEIGHTS not in (model_card.read_metadata(path) or {}):
         return path.read_bytes()
-    model = load_model(path)
-    return _serialise(model.tensors, model.schema_hash, spec, model.record, model.description, None)
+    return _serialise(replace(load_model(path), omitted=None), spec)
 
 
-def _serialise(
-    tensors: Mapping[str, Tensor],
-    schema_hash: str,
-    spec: RunSpec,
-    record: Mapping[str, Any],
-    description: ModelDescription | None,
-    frozen: Reference | None,
-) -> bytes:
-    description = description or ModelDescription()
+def _serialise(model: StoredModel, spec: RunSpec) -> bytes:
+    tensors, description = model.tensors, model.description or ModelDescription()
     metadata = {
-        "format": FALLBACK_FORMAT if record.get(FALLBACK) else FORMAT,
-        "schema": schema_hash,
+        "format": FALLBACK_FORMAT if model.record.get(FALLBACK) else FORMAT,
+        "schema": model.schema_hash,
         "spec": json.dumps(without_secrets(spec)),
-        "record": json.dumps(record),
+        "record": json.dumps(model.record),
         "conventions": json.dumps(spec.environment.conventions),
         "network": json.dumps(dict(description.network)),
         "actionBounds": json.dumps(_serialise_bounds(description)),
         "observations": json.dumps(description.observations),
         "actions": json.dumps(description.actions),
     }
-    if frozen is not None:
+    if (frozen := model.omitted) is not None:
         metadata[model_card.FROZEN_WEIGHTS] = frozen.to_json()
         tensors = {name: tensor for name, tensor in tensors.items() if name not in frozen.spans}
     return safetensors.torch.save(files.to_serialisable(tensors), metadata=metadata)

@@ -179,7 +179,7 @@ class _Downloader:
 
         def score(learner: LearnerPlan) -> float:
             record = self._directory(learner.rank) / names.BEST_DIRECTORY / names.MODEL_RECORD_FILE
-            return best_model.read_score(json_file(record), self.plan)
+            return best_model.read_score(json_file(record), self.plan.run_uid)
 
         learner = max(self.plan.learners, key=score)
         if score(learner) == -math.inf:

@@ -200,8 +200,8 @@ class ResultsStorage:
         """Download the top stored model as the run's best. It may be of a rank that has left the run."""
         uids = self._connect().uids
         records = [path for path in stored.files if _BEST_RECORD.fullmatch(path)]
-        scores = {path: run_files.read_score(run_files.read_json(stored, path), uids) for path in records}
-        local = best_model.read_score(json_file(self._run_dir / run_files.BEST_RECORD), self._plan)
+        scores = {path: best_model.read_score(run_files.read_json(stored, path), *uids) for path in records}
+        local = best_model.read_score(json_file(self._run_dir / run_files.BEST_RECORD), self._plan.run_uid)
         if max(scores.values(), default=-math.inf) > local:
             folder = max(scores, key=scores.__getitem__).removesuffix(run_files.BEST_RECORD)
             for path in (best_model.MODEL, run_files.BEST_RECORD):

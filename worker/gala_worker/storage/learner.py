@@ -290,7 +290,7 @@ class LearnerStorage:
         files = storage.RunFiles(self._store, f"{self._prefix}/{names.BEST_DIRECTORY}")
         stored = run_files.read_json(files, f"{self._prefix}/{run_files.BEST_RECORD}")
         local = json_file(self._folder / run_files.BEST_RECORD)
-        if run_files.read_score(stored, lease.uids) > run_files.read_score(local, lease.uids):
+        if best_model.read_score(stored, *lease.uids) > best_model.read_score(local, *lease.uids):
             for path in (best_model.MODEL, run_files.BEST_RECORD):
                 files.download(f"{self._prefix}/{path}", self._folder / path)
         run_files.adopt_best(self._folder, self._plan, lease.uids)

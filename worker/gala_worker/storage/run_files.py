@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import math
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -114,12 +114,6 @@ def fetch_frozen_weights(stored: RunFiles, run_dir: Path) -> None:
             stored.download(path, run_dir / path)
 
 
-def read_score(record: Mapping[str, Any], uids: Collection[str]) -> float:
-    """Return the mean return in a model's record; minus infinity if it has none or its uid is not among `uids`."""
-    mean_return = number(record, "evaluation", "meanReturn")
-    return mean_return if mean_return is not None and record.get("uid") in list(uids) else -math.inf
-
-
 def store_best(lease: Lease, folder: Path, plan: RunPlan) -> None:
     """Store the best model of a learner's or a run's `folder` as the run's, if it beats the one that is stored.
 
@@ -127,11 +121,11 @@ def store_best(lease: Lease, folder: Path, plan: RunPlan) -> None:
 
     Raises: StorageError, SupersededError.
     """
-    score = best_model.read_score(json_file(folder / BEST_RECORD), plan)
+    score = best_model.read_score(json_file(folder / BEST_RECORD), plan.run_uid)
     if score == -math.inf:
         return
     stored = read_json(lease.store, BEST_RECORD)
-    stored_score = read_score(stored, [stored.get("uid", "")])  # whatever is stored belongs to this run
+    stored_score = best_model.read_score(stored, stored.get("uid", ""))  # whatever is stored belongs to this run
     if score > stored_score or (score == stored_score and stored.get("uid") != plan.run_uid):
         file, is_whole = folder / best_model.MODEL, best_model.is_published_whole(plan)
         lease.replace(best_model.MODEL, model_file.read_whole(file, plan.spec) if is_whole else file.read_bytes())
@@ -149,14 +143,6 @@ def adopt_best(folder: Path, plan: RunPlan, uids: Collection[str]) -> None:
         model = model_file.read_model(folder / best_model.MODEL)
     except CheckpointError:  # missing or unusable
         return
-    if model.record.get("uid") != plan.run_uid and read_score(model.record, uids) > -math.inf:
-        record = model.record | {"uid": plan.run_uid}
-        model_file.save_with_record(
-            folder / names.BEST_DIRECTORY,
-            model.tensors,
-            model.schema_hash,
-            plan.spec,
-            record,
-            description=model.description,
-            frozen=model.omitted,
-        )
+    if model.record.get("uid") != plan.run_uid and best_model.read_score(model.record, *uids) > -math.inf:
+        adopted = replace(model, record=model.record | {"uid": plan.run_uid})
+        model_file.save_with_record(folder / names.BEST_DIRECTORY, adopted, plan.spec)

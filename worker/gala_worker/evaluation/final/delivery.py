@@ -46,7 +46,7 @@ class Delivery:
     def _write_model(self, reason: str) -> None:
         record = {**self._record, **({model_file.FALLBACK: reason} if self._controller else {})}
         path, schema = self.model_path, self._schema
-        model_file.save_model(path, self._tensors, schema.hash, self._spec, record, description=schema.description)
+        model_file.save_model(path, model_file.StoredModel.create(schema, self._tensors, record), self._spec)
         self._card[model_card.SHA256] = model_card.hash_model(path)
 
     def write_card(self, unfinished: Mapping[str, Any] = {}) -> None:
