@@ -35,9 +35,9 @@ from gala_worker.environments.creation.registry import (
     get_time_limit,
     limit_close_time,
     make_vector_env,
-    suppress_close_errors,
 )
 from gala_worker.environments.creation.serial import SerialVectorEnv
+from gala_worker.environments.creation.single import suppress_close_errors
 from gala_worker.environments.infos import NUMBERS_KEY, SUCCESS_KEYS
 from gala_worker.environments.spaces.actions import count_mask_flags
 from gala_worker.environments.spaces.adapters import SpaceAdapter
