@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from typing import Any
 
+import numpy as np
 import pytest
 import torch
 
@@ -312,8 +313,7 @@ def test_malformed_rollouts_change_nothing_and_other_actors_are_still_served(
     learner, actor = run.begin(0), run.begin(1)
     malformed = MalformedActor(run, learner)
     good = bytearray(malformed.layout.num_bytes)
-    valid = next(field for field in malformed.layout._fields if field.name == "valid")
-    good[valid.offset : valid.offset + valid.num_bytes] = b"\1" * valid.num_bytes
+    np.frombuffer(good, malformed.layout._record)["valid"] = 1
     try:
         start = learner.flat.vector.clone()
         malformed.push(b"\xff" * len(good))  # neither numbers nor flags
@@ -339,7 +339,7 @@ def test_rollouts_of_recurrent_policies_include_the_recurrent_state(
     learner, actor = run.begin(0), run.begin(1)
     learner.until(lambda: learner.counters.updates >= 2, actor)
     assert learner.algorithm.stats().skips == 0
-    assert ("state" in {field.name for field in learner.algorithm._layout._fields}) is recurrent
+    assert ("state" in learner.algorithm._layout._record.names) is recurrent
 
 
 def test_an_lstms_cell_may_exceed_the_bound_of_a_grus_state(make_run: Callable[..., ImpalaRun]) -> None:
