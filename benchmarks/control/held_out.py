@@ -28,7 +28,8 @@ class LanderHeuristic:
     def __init__(self, env: Any, factors: Any = (1.0,) * 6) -> None:
         from gymnasium.envs.box2d.lunar_lander import heuristic
 
-        self._env, self._heuristic, self._factors = env, heuristic, np.append(factors, [1, 1])
+        self._heuristic: Any = heuristic
+        self._env, self._factors = env, np.append(factors, [1, 1])
 
     def __call__(self, observation: Any) -> Any:
         return self._heuristic(self._env, observation * self._factors)
