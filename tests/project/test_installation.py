@@ -5,8 +5,10 @@ The new environments borrow the dependencies of the tests' one, so only the temp
 
 import importlib.util
 import json
+import math
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import sysconfig
@@ -14,7 +16,11 @@ import tomllib
 import venv
 from pathlib import Path
 
+import onnx
 import pytest
+
+from gala.run_folder.rundir import RunDirectory
+from waiting import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
@@ -23,9 +29,12 @@ VERSION = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["versi
 OFFLINE = ("--quiet", "--no-deps", "--no-build-isolation", "--no-index", "--no-cache-dir")
 
 
+def make_environment():
+    return {key: value for key, value in os.environ.items() if not key.startswith(("PYTHON", "GIT_"))}
+
+
 def run(*command, cwd=None):
-    environment = {key: value for key, value in os.environ.items() if not key.startswith(("PYTHON", "GIT_"))}
-    done = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, check=False)
+    done = subprocess.run(command, cwd=cwd, env=make_environment(), capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -106,15 +115,31 @@ def test_an_editable_install_reads_the_templates_from_its_checkout(source, progr
     assert (tmp_path / "galarun.yaml").read_text().startswith("# Added")
 
 
+def kill_after_a_checkpoint(programs, folder):
+    """Start the template control, kill its launcher and its learner, and return what it has printed."""
+    command, out = (programs / "gala", "run", "galarun.yaml", "--set=spec.checkpoint.everySteps=1500"), folder / "runs"
+    with subprocess.Popen(command, cwd=folder, env=make_environment(), stdout=subprocess.PIPE, text=True) as launcher:
+        try:
+            eventually(lambda: launcher.poll() or any(out.glob("*/learner-0/checkpoints/step-*")), 900, 0.5)
+            launcher.send_signal(signal.SIGSTOP)  # it would restart the learner, and without it that would save
+            os.kill(*RunDirectory(out / "control").read_record().worker_pids, signal.SIGKILL)
+        finally:
+            launcher.kill()
+        return launcher.stdout.read()
+
+
 @pytest.mark.learning
 @pytest.mark.timeout(1800)
 def test_the_template_control_beats_its_controller_from_a_wheel(source, programs, tmp_path):
-    """`gala run` installs gym-anm, so this test needs a package index."""
+    """It is killed on the way, and exported. `gala run` installs gym-anm, so this test needs a package index."""
     run(programs / "python", "-m", "pip", "wheel", *OFFLINE, "--wheel-dir", tmp_path, source)
     install(programs, *tmp_path.glob("*.whl"))
     (folder := tmp_path / "grid").mkdir()
     run(programs / "gala", "init", "control", cwd=folder)
+    assert "control starts: GALA-MB" in kill_after_a_checkpoint(programs, folder)
     output = run(programs / "gala", "run", "galarun.yaml", cwd=folder)
+    assert "control resumes: GALA-MB" in output
+    assert '"resumed"' in (folder / "runs/control/learner-0/metrics.jsonl").read_text()
     card = json.loads((folder / "runs/control/final/card.json").read_text())
     compared, [limit] = card["controller"], card["limits"]
     assert (compared["verdict"], "better than the controller" in output) == ("better", True), output
@@ -122,6 +147,11 @@ def test_the_template_control_beats_its_controller_from_a_wheel(source, programs
     assert "Against the controller" in (folder / "runs/control/report.html").read_text()
     assert f"voltage at least 0.9 and at most 1.1: model worst {limit['model']['worst']:g}, broken in 0" in output
     assert [(limit[each]["broken"], limit[each]["unmeasured"]) for each in ("model", "controller")] == [(0, 0)] * 2
+
+    run(programs / "gala", "export", "runs/control", "control.onnx", cwd=folder)
+    graph = onnx.load(folder / "control.onnx").graph
+    assert [each.name for each in graph.input] == ["observation", "controller_action"]
+    assert sum(math.prod(each.dims) for each in graph.initializer) < 10_000  # the learned model has ten times as many
 
     options = "--episodes=1", "--set=spec.evaluation.kwargs.demand=0.7", "--json"
     other = json.loads(run(programs / "gala", "evaluate", "runs/control", *options, cwd=folder))

@@ -38,6 +38,12 @@ WRONG_KERNEL = """
     from gala_worker.gpu_check.cases import CASES
     CASES["ppo-images"] = dataclasses.replace(CASES["ppo-images"], steps=512)  # the comparison needs no training
 """
+SHORT_MB = """
+    import dataclasses
+    from gala_worker.gpu_check.cases import CASES
+    CASES["mb"] = dataclasses.replace(CASES["mb"], steps=480, min_return=-1800)
+"""
+"""The stand-in is too slow for GALA-MB to learn, so its case shows only that every check runs and the others pass."""
 
 
 def run_check(folder, monkeypatch, fault="", case="ppo-images"):
@@ -58,9 +64,9 @@ def run_check(folder, monkeypatch, fault="", case="ppo-images"):
 @pytest.mark.gpu
 @pytest.mark.processes
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("case", ["ppo-images", "ppo-encoder"])
+@pytest.mark.parametrize("case", ["ppo-images", "ppo-encoder", "mb"])
 def test_the_check_passes_on_the_stand_in(tmp_path, monkeypatch, case):
-    done, results, _ = run_check(tmp_path, monkeypatch, case=case)
+    done, results, _ = run_check(tmp_path, monkeypatch, SHORT_MB, case=case)
     assert not [line for line in done.stdout.splitlines() if "FAILED" in line]
     assert results == dict.fromkeys(("device", "gossip", "learning", "agreement", "resume", "steps/s"), "ok")
     assert (done.returncode, done.stdout.splitlines()[-2:]) == (0, ["PASSED", "```"])

@@ -6,6 +6,7 @@ from gala import spec
 from gala.errors import SpecError
 from gala.spec.checks.advice import list_warnings
 from gala.spec.checks.former_defaults import keep_former_defaults
+from gala.spec.learning import DEFAULT_MODEL_GRADIENT_STEPS
 from run_documents import CHOSEN_ALGORITHMS, CORRECTION, with_spec
 
 POLE, PONG = {"id": "CartPole-v1"}, {"id": "ALE/Pong-v5"}
@@ -27,6 +28,13 @@ def test_a_correction_gets_few_steps_from_one_simulator_and_no_warning():
     assert (run.spec.total_steps, run.spec.environment.simulators, list_warnings(run)) == (10_000, 1, [])
     several = parse(environment=CORRECTION["environment"] | {"simulators": 3}, totalSteps=5).spec
     assert (several.total_steps, several.environment.simulators) == (5, 3)
+
+
+@pytest.mark.parametrize("hyperparameters", [{}, {"gradientStepsPerStep": DEFAULT_MODEL_GRADIENT_STEPS}])
+def test_the_warning_of_few_steps_counts_the_gradient_steps_of_gala_mb(hyperparameters):
+    assert not list_warnings(parse(**CORRECTION, totalSteps=2000, hyperparameters=hyperparameters))
+    (warning,) = list_warnings(parse(**CORRECTION, totalSteps=600, hyperparameters=hyperparameters))
+    assert f"fewer than {1000 * DEFAULT_MODEL_GRADIENT_STEPS:.0f} gradient steps" in warning
 
 
 @pytest.mark.parametrize("began", [{"algorithm": "GALA-A2C", "learners": 4}, {"algorithm": "GALA-SAC"}, {}])

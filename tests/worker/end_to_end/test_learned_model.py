@@ -15,6 +15,7 @@ from gala.errors import SimulatorError
 from gala.report.read import read_run
 from gala.report.run_figures import learned_model
 from gala_worker import export
+from valve_run import VALVE, check_delivery
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(900)]
 
@@ -68,3 +69,12 @@ def test_a_killed_ring_resumes_with_its_model_and_its_export_has_only_the_policy
     (powers,) = onnxruntime.InferenceSession("oven.onnx").run(["action"], inputs)
     assert powers == pytest.approx(gala.load(run.directory, controlled_plants.Oven()).predict(demands)[0], abs=0.05)
     assert np.abs(powers - 1000 - 400 * demands).mean() < 100
+
+
+def test_a_correction_that_is_worse_delivers_the_controller(live_run, monkeypatch):
+    spec = VALVE | {"worker": {"gpus": 0}}
+    document = {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "valve"}, "spec": spec}
+    run = live_run(document, env={"DEAD_RANK": "0"})
+    assert run.process.wait(600) == 1, run.log.read_text()
+    assert (run.card()["spec"]["algorithm"], run.card()["controller"]["verdict"]) == ("GALA-MB", "worse")
+    check_delivery(run.directory, monkeypatch)

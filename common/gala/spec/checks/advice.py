@@ -9,15 +9,15 @@ from gala.algorithms import ALGORITHMS
 from gala.spec.batch import FIELD, derive_batch
 from gala.spec.checks.unused import describe_unused_fields
 from gala.spec.defaults import DEFAULT_STEPS, MIN_DERIVED_ROLLOUT, choose_defaults
-from gala.spec.learning import DEFAULT_GRADIENT_STEPS, FIRST_STEPS, count_warm_up
+from gala.spec.learning import DEFAULT_GRADIENT_STEPS, DEFAULT_MODEL_GRADIENT_STEPS, FIRST_STEPS, count_warm_up
 from gala.spec.mode import ModeFacts, choose_mode
 from gala.spec.run import GalaRun, RunSpec
 
 MIN_PPO_UPDATES: Final = 10
 MIN_UPDATES: Final = 100
 """The updates of a learner below which a run gets a warning. Only PPO's have many optimiser steps each."""
-MIN_GRADIENT_STEPS: Final = 1000
-"""Likewise for GALA-SAC, whose gradient steps do not depend on its updates."""
+MIN_STEPS: Final = 1000
+"""Likewise with a replay buffer, at the default `gradientStepsPerStep`: its gradient steps do not depend on updates."""
 
 
 def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
@@ -73,17 +73,18 @@ def _describe_few_updates(spec: RunSpec) -> str:
 
 
 def _describe_gradient_steps(spec: RunSpec) -> str:
-    ratio = spec.hyperparameters.gradient_steps_per_step or DEFAULT_GRADIENT_STEPS
+    usual = DEFAULT_MODEL_GRADIENT_STEPS if ALGORITHMS[spec.algorithm].learns_model else DEFAULT_GRADIENT_STEPS
+    ratio, least = spec.hyperparameters.gradient_steps_per_step or usual, round(MIN_STEPS * usual)
     steps = f"spec.totalSteps: {spec.total_steps:,} steps"
     if spec.total_steps == DEFAULT_STEPS:  # a stored spec always has the field
         return f"{steps}, the default, are for Atari and can take {spec.algorithm} days; start with 50,000"
     warm_up = FIRST_STEPS if spec.policy.pretrained and not spec.experience else count_warm_up(spec.total_steps)
     if spec.total_steps <= warm_up:
         return f"{steps} end within the warm-up of {warm_up}, so the pretrained policy is not trained; raise it"
-    if min(spec.total_steps, 2 * (spec.total_steps - warm_up)) * ratio >= MIN_GRADIENT_STEPS:
+    if min(spec.total_steps, 2 * (spec.total_steps - warm_up)) * ratio >= least:
         return ""
     return (
-        f"{steps} leave fewer than {MIN_GRADIENT_STEPS:,} gradient steps, too few for most tasks (the first"
+        f"{steps} leave fewer than {least:,} gradient steps, too few for most tasks (the first"
         f" {warm_up} earn none); raise it, or spec.hyperparameters.gradientStepsPerStep"
     )
 
