@@ -12,6 +12,7 @@ import pytest
 import controlled_plants
 import gala
 from gala.errors import SimulatorError
+from gala.formats import model_card
 from gala.report.read import read_run
 from gala.report.run_figures import learned_model
 from gala_worker import export
@@ -60,6 +61,8 @@ def test_a_killed_ring_resumes_with_its_model_and_its_export_has_only_the_policy
     assert last["predictedGain"] == pytest.approx(compared["difference"], rel=0.5)
     assert learned_model.plot_errors(stored := read_run(run.directory))
     assert [name for _, name in learned_model.plot_gain(stored).legend] == ["predicted", "real"]
+    assert "policy entropy" not in (run.directory / "report.html").read_text()  # it has none, so no empty panel
+    assert model_card.read_metadata(run.directory / "final/model.safetensors")["format"] == "gala-model/9"
 
     monkeypatch.chdir(run.directory)
     assert export.main([".", "oven.onnx"]) == 0

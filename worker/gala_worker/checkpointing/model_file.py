@@ -55,8 +55,8 @@ VERSION: Final = 8
 FORMAT: Final = f"gala-model/{VERSION}"
 FALLBACK: Final = "fallback"
 """The key of a record for the reason why the model is its controller itself. The tensors are still the correction's."""
-FALLBACK_FORMAT: Final = "gala-model/9"
-"""For such a model, which a reader of `FORMAT` must refuse."""
+NEWEST_FORMAT: Final = "gala-model/9"
+"""For such a model and for one of GALA-MB, which a reader of `FORMAT` must refuse."""
 MAX_SHOWN_BOUNDS: Final = 6
 MAX_WEIGHT: Final = float(names.MAX_LEARNERS)
 """Push-sum's weights add up to the number of learners."""
@@ -187,8 +187,9 @@ def read_whole(path: Path, spec: RunSpec) -> bytes:
 
 def _serialise(model: StoredModel, spec: RunSpec) -> bytes:
     tensors, description = model.tensors, model.description or ModelDescription()
+    is_newest = model.record.get(FALLBACK) or ALGORITHMS[spec.algorithm].learns_model
     metadata = {
-        "format": FALLBACK_FORMAT if model.record.get(FALLBACK) else FORMAT,
+        "format": NEWEST_FORMAT if is_newest else FORMAT,
         "schema": model.schema_hash,
         "spec": json.dumps(without_secrets(spec)),
         "record": json.dumps(model.record),
@@ -279,8 +280,8 @@ def migrate(metadata: Mapping[str, str], path: Path) -> dict[str, str]:
     name = metadata.get("format", "")
     if not name.startswith("gala-model/"):
         raise CheckpointError(f"{path} is not a model that GALA wrote; a run can start from it with policy.pretrained")
-    if name not in (*(f"gala-model/{version}" for version in range(1, VERSION + 1)), FALLBACK_FORMAT):
-        raise CheckpointError(f"{path} is of format {name}, this GALA reads up to {FALLBACK_FORMAT}; upgrade it")
+    if name not in (*(f"gala-model/{version}" for version in range(1, VERSION + 1)), NEWEST_FORMAT):
+        raise CheckpointError(f"{path} is of format {name}, this GALA reads up to {NEWEST_FORMAT}; upgrade it")
     added = {"observations": "null", "actions": "null"}
     if name == "gala-model/1":
         added |= {"conventions": str(conventions.ORIGINAL), "network": "null"}

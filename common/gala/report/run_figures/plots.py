@@ -101,15 +101,16 @@ def plot_ppo(run: Run) -> Iterator[Plot | None]:
 def plot_learners(
     run: Run, title: str, quantities: Sequence[Quantity], x: str, caption: str, bound: Curve = EMPTY
 ) -> Plot | None:
-    """Plot one panel per quantity: a thin line per learner, and a thick sum, or a mean with the range as a band.
+    """Plot a panel per recorded quantity: a thin line per learner, and a thick sum, or a mean and the range's band.
 
     The caption gets an explanation of these lines. `bound` is that of the epsilon-ball.
     """
     drawn = [build_curves(run, quantity, x) for quantity in quantities]
     if not (reporting := {i for curves in drawn for i, one in enumerate(curves) if one}):
         return None
-    figure = Canvas(*(quantity.axis for quantity in quantities), panel_height=190 if len(quantities) == 1 else 105)
-    for axes, quantity, curves in zip(figure.panels, quantities, drawn, strict=True):
+    panels = [(quantity, curves) for quantity, curves in zip(quantities, drawn, strict=True) if any(curves)]
+    figure = Canvas(*(quantity.axis for quantity, _ in panels), panel_height=190 if len(panels) == 1 else 105)
+    for axes, (quantity, curves) in zip(figure.panels, panels, strict=True):
         draw_learner_lines(axes, quantity, curves)
         if sum(map(bool, curves)) > 1:
             _draw_together(axes, run, quantity, x, curves)

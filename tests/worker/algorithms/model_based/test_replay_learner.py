@@ -44,11 +44,12 @@ def test_a_new_learner_takes_the_rings_model_and_a_remaining_one_takes_the_steps
         learned = get_dynamics(run.learners[0])
     with resume(2) as run:
         assert not get_dynamics(run.learners[1]).any()
+        run.network.run_until(lambda: get_dynamics(run.learners[1]).any(), 100)
+        assert (get_dynamics(run.learners[1]) - learned).norm() < 0.1 * learned.norm()
         run.train(1600)
         run.save()
         made = run.steps
         assert all(each.pace.made for each in list_learners(run))
-        assert all((get_dynamics(each) - learned).norm() < 0.9 * learned.norm() for each in run.learners)
     with resume(1) as run:
         run.train(run.steps + 200)
         (learner,) = list_learners(run)
