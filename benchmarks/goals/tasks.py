@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 import gymnasium as gym
 import numpy as np
-from control.tasks import FIRST_TRAINING_SCENARIO
+from control.scenarios import FIRST_TRAINING_SCENARIO
 
 THRESHOLDS: Final = (0.5, 0.9)
 """The success rates whose steps are reported. A training ends at the last."""
