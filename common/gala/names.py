@@ -6,7 +6,8 @@ operator, the launchers, the workers and the report import them.
 
 from __future__ import annotations
 
-from typing import Final
+from pathlib import Path
+from typing import Any, Final
 
 GROUP: Final = "gala.dev"
 """The API group of the GalaRun resource."""
@@ -305,3 +306,14 @@ def learner_directory(rank: int) -> str:
 def checkpoint_directory(global_step: int) -> str:
     """Return the name of a checkpoint's folder, zero-padded so that names sort by step: `step-000001000000`."""
     return f"step-{global_step:012d}"
+
+
+def find_learners(run_dir: Path, name: str = "") -> dict[int, Path]:
+    """Return the learners' folders by ascending rank, or the files in them that have this `name`."""
+    ranks = {path: path.relative_to(run_dir).parts[0].partition("-")[2] for path in run_dir.glob(f"learner-*/{name}")}
+    return dict(sorted((int(rank), path) for path, rank in ranks.items() if rank.isascii() and rank.isdecimal()))
+
+
+def wrap_spec(name: object, spec: object) -> dict[str, Any]:
+    """Return the document of a GalaRun with this name and spec."""
+    return {"apiVersion": API_VERSION, "kind": KIND, "metadata": {"name": name}, "spec": spec}

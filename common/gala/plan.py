@@ -12,6 +12,7 @@ import json
 import logging
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Annotated, Any, Final, Literal
 
 from pydantic import ConfigDict, Field, TypeAdapter, with_config
@@ -19,7 +20,7 @@ from pydantic.alias_generators import to_camel
 
 from gala import names, topology
 from gala.algorithms import ALGORITHMS
-from gala.errors import MAX_SHOWN_VALUE, Problem, SpecError
+from gala.errors import MAX_SHOWN_VALUE, Problem, SpecError, UsageError
 from gala.placement import pods
 from gala.spec import GalaRun, RunSpec, Topology, parse
 from gala.spec.parsing.problems import has_field
@@ -307,6 +308,16 @@ def _list_features(spec: RunSpec) -> list[str]:
     return [BASE_FEATURE, *(path for path in FEATURES if at(fields, *path.split(".")) is not None)]
 
 
+def read_plan_text(path: Path) -> str:
+    """Return the text of a plan.json. Raises: UsageError."""
+    try:
+        return path.read_text(encoding="utf-8")
+    except OSError as error:
+        raise UsageError(f"cannot read the plan {path}: {error.strerror}") from error
+    except UnicodeDecodeError as error:
+        raise UsageError(f"cannot read the plan {path}: it is not UTF-8 text") from error
+
+
 def migrate(document: Mapping[str, Any]) -> dict[str, Any]:
     """Return the plan.json of any release with today's keys. Raises: SpecError if it needs a newer release."""
     if document["format"] not in range(1, FORMAT + 1):
@@ -330,7 +341,7 @@ def _parse_run(name: Any, spec: Any) -> GalaRun:
 
     Every version writes all of its fields, defaults included, so an unknown field must not stop a worker.
     """
-    document = {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": name}, "spec": spec}
+    document = names.wrap_spec(name, spec)
     try:
         return parse(document)
     except SpecError as error:

@@ -162,9 +162,8 @@ def _parse_run_defaults(text: str) -> WorkerSettings:
     worker = {key: given.get(key) or None for key in known}
     metadata = {key: worker.pop(key) for key in ("labels", "annotations")}
     worker["podTemplate"] = {"metadata": metadata, "spec": {"imagePullSecrets": worker.pop("imagePullSecrets")}}
-    run = {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "any"}}
     try:
-        return validate({**run, "spec": {"environment": {"id": "any"}, "worker": worker}}).spec.worker
+        return validate(names.wrap_spec("any", {"environment": {"id": "any"}, "worker": worker})).spec.worker
     except SpecError as error:
         problems = "; ".join(map(str, error.problems))
         raise ValueError(re.sub(r"spec\.worker(\.podTemplate\.\w+)?", "runDefaults", problems)) from error

@@ -19,7 +19,7 @@ from gala import names, storage
 from gala.errors import GalaError, RunError, UsageError
 from gala.formats import conventions
 from gala.formats.conventions import OWN_ORDER, KeyOrder
-from gala.plan import RunPlan
+from gala.plan import RunPlan, read_plan_text
 from gala.run_folder.rundir import read_last_train_record
 from gala.spec import RunSpec
 from gala_worker.checkpointing import checkpoint, model_file
@@ -40,7 +40,7 @@ def read(path: Path) -> RunPlan:
         UsageError: the file or the conventions cannot be read.
         SpecError: it is not a plan.
     """
-    return migrate(RunPlan.from_json(_text(path)), path.parent)
+    return migrate(RunPlan.from_json(read_plan_text(path)), path.parent)
 
 
 def migrate(plan: RunPlan, run_dir: Path) -> RunPlan:
@@ -125,7 +125,7 @@ class PlanFile:
         """The error of the last poll, so that a persistent error is logged once."""
         deadline = time.monotonic() + wait_seconds
         while True:
-            self._text = _text(path)
+            self._text = read_plan_text(path)
             self.plan = RunPlan.from_json(self._text)
             if rank in self.plan.ranks:
                 break
@@ -190,7 +190,7 @@ class PlanFile:
         """Return the plan if the file has a newer epoch of this run, else None. Read errors are logged once."""
         self._before_poll()
         try:
-            text = _text(self._path)
+            text = read_plan_text(self._path)
             is_new, self._text = text != self._text, text
             newer = RunPlan.from_json(text) if is_new else self.plan
         except GalaError as error:
@@ -228,12 +228,3 @@ def merge_live_fields(current: RunSpec, newer: RunSpec) -> RunSpec:
             "evaluation": current.evaluation.model_copy(update={"every_steps": newer.evaluation.every_steps}),
         }
     )
-
-
-def _text(path: Path) -> str:
-    try:
-        return path.read_text(encoding="utf-8")
-    except OSError as error:
-        raise UsageError(f"cannot read the plan {path}: {error.strerror}") from error
-    except UnicodeDecodeError as error:
-        raise UsageError(f"cannot read the plan {path}: it is not UTF-8 text") from error

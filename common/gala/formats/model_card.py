@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import hashlib
-import json
-import struct
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import IO, Any, Final
 
 from gala import names
 from gala.formats import frozen_files
@@ -26,6 +24,7 @@ EXIT_NO_MODEL: Final = 66
 """The exit code of such a pod if the volume does not have that model."""
 FROZEN_WEIGHTS: Final = "frozenWeights"
 """The key of a model's metadata for the tensors that it leaves out."""
+METADATA: Final = "__metadata__"
 MAX_HEADER_BYTES: Final = 100_000_000
 """The limit of safetensors."""
 
@@ -35,14 +34,16 @@ def read_card_of(model: Path) -> dict[str, Any]:
     return safe_json.json_file(model.with_name(names.CARD_FILE)) if model.name == names.MODEL_FILE else {}
 
 
+def read_header(file: IO[bytes]) -> dict[str, Any]:
+    """Read the header of a safetensors file, which its tensors follow; empty if it is no such file."""
+    return safe_json.json_object(file.read(min(int.from_bytes(file.read(8), "little"), MAX_HEADER_BYTES))) or {}
+
+
 def read_metadata(model: Path) -> dict[str, str] | None:
     """Return the metadata from the header of a safetensors file; None if it is unreadable or no such file."""
-    try:
-        with model.open("rb") as file:
-            (length,) = struct.unpack("<Q", file.read(8))
-            return dict(json.loads(file.read(min(length, MAX_HEADER_BYTES))).get("__metadata__") or {})
-    except (OSError, struct.error, AttributeError, TypeError, ValueError, RecursionError):
-        return None
+    with suppress(OSError, ValueError), model.open("rb") as file:
+        return dict(safe_json.mapping(header, METADATA)) if (header := read_header(file)) else None
+    return None
 
 
 def find_frozen_weights(model: Path) -> str:
@@ -119,8 +120,8 @@ def _read_announced_size(model: Path) -> int:
         start = file.read(9)
         if start[8:] != b"{":
             return 0
-        length: int = struct.unpack_from("<Q", start)[0]
-        header = safe_json.json_object(b"{" + file.read(min(max(length - 1, 0), MAX_HEADER_BYTES))) or {}
+        file.seek(0)
+        length, header = int.from_bytes(start[:8], "little"), read_header(file)
     offsets = (safe_json.at(entry, "data_offsets") for entry in header.values())
     ends = (safe_json.count(each[-1]) or 0 for each in offsets if isinstance(each, list) and each)
     return 8 + length + max(ends, default=0)

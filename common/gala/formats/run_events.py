@@ -15,6 +15,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, cast, get_args
 
+from gala import names
 from gala.support.safe_json import count, iso_time, json_object, text
 
 EVENTS_FILE: Final = "events.log"
@@ -56,12 +57,8 @@ def read_events(folder: Path) -> list[RunEvent]:
         for time, record in _read(folder / EVENTS_FILE)
         if (kind := text(record, "event")) in get_args(Kind)
     ]
-    for path in folder.glob(f"learner-*/{CRASHES_FILE}"):
-        if (rank := path.parent.name.removeprefix("learner-")).isdecimal():
-            events += (
-                RunEvent(time, "crashed", int(rank), f"learner {rank} {text(record, 'cause')}")
-                for time, record in _read(path)
-            )
+    for rank, path in names.find_learners(folder, CRASHES_FILE).items():
+        events += (RunEvent(time, "crashed", rank, f"learner {rank} {text(it, 'cause')}") for time, it in _read(path))
     return sorted(events, key=lambda event: event.time)
 
 

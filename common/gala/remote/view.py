@@ -221,12 +221,8 @@ class RunView:
     def parse_document(self) -> GalaRun | None:
         """Return the run with the operator's default storage filled in; None if this GALA cannot parse it."""
         storage = mapping(self.spec, "storage") or mapping(self.status, "storage")
-        document = {
-            "apiVersion": names.API_VERSION,
-            "kind": names.KIND,
-            "metadata": {"name": self.name} | ({"namespace": self.namespace} if self.namespace else {}),
-            "spec": {**self.spec, "storage": storage} if storage else self.spec,
-        }
+        document = names.wrap_spec(self.name, {**self.spec, "storage": storage} if storage else self.spec)
+        document["metadata"] |= {"namespace": self.namespace} if self.namespace else {}
         try:
             return parse(document, unknown="ignore")
         except SpecError:

@@ -204,7 +204,7 @@ def _read_run(directory: Path, read_learner: Callable[[int, Path, int], LearnerR
     """Read a run. `read_learner` is called with a rank, its metrics file and the number of learners."""
     with translate_read_errors(directory):
         _require_run(directory)
-    folders = sorted(_iter_learner_folders(directory))
+    folders = names.find_learners(directory).items()
     document = _read_yaml(directory / names.SPEC_FILE)
     plan = json_file(directory / names.PLAN_FILE)
     card = json_file(directory / names.FINAL_DIRECTORY / names.CARD_FILE)
@@ -224,16 +224,9 @@ def _require_run(directory: Path) -> None:
     if not directory.is_dir():
         what = "it is a file" if directory.exists() else "there is no such folder"
         raise UsageError(f"{directory}: not a run directory: {what}; give a folder such as runs/pong")
-    if not any((directory / name).is_file() for name in RUN_FILES) and not any(_iter_learner_folders(directory)):
+    if not any((directory / name).is_file() for name in RUN_FILES) and not names.find_learners(directory):
         lacks = f"no {', '.join(RUN_FILES)} or learner-<rank>/ in it"
         raise UsageError(f"{directory}: not a run directory: {lacks}; give a folder such as runs/pong")
-
-
-def _iter_learner_folders(directory: Path) -> Iterator[tuple[int, Path]]:
-    for folder in directory.glob("learner-*"):
-        rank = folder.name.removeprefix("learner-")
-        if folder.is_dir() and rank.isascii() and rank.isdigit():
-            yield int(rank), folder
 
 
 def _read_thinned(rank: int, path: Path, num_learners: int) -> LearnerRecords:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import collections
-import os
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -14,12 +13,11 @@ from typing import Final
 from gala import names
 from gala.errors import UsageError, translate_read_errors
 from gala.formats.run_events import CRASHES_FILE
+from gala.report.thinning import iter_lines_backwards
 from gala.run_folder.rundir import RunDirectory
 from gala.support.safe_json import iso_time, json_object, text
 
 POLL_SECONDS: Final = 0.5
-_LAST_RECORD_BYTES: Final = 1 << 18
-"""More than a line of `CRASHES_FILE` can have."""
 
 Write = Callable[[str], None]
 
@@ -41,8 +39,7 @@ def read_crashes(folder: Path) -> list[Crash]:
     crashes = []
     for rank, path in _find_files(folder, CRASHES_FILE).items():
         with translate_read_errors(path), path.open("rb") as file:
-            file.seek(max(0, file.seek(0, os.SEEK_END) - _LAST_RECORD_BYTES))
-            last = next(filter(None, map(json_object, reversed(file.readlines()))), None)
+            last = next(filter(None, map(json_object, iter_lines_backwards(file))), None)
         if last is not None:
             lines = text(last, "log").splitlines()
             crashes.append(Crash(rank=rank, time=iso_time(last, "time"), cause=text(last, "cause"), lines=lines))
@@ -110,10 +107,8 @@ def _read_lines(path: Path, rank: int, offsets: dict[int, int], *, is_last: bool
 
 
 def _find_files(folder: Path, name: str) -> dict[int, Path]:
-    """Return the learners' files of that name by rank, ascending."""
     with translate_read_errors(folder):
-        found = {path.parent.name.removeprefix("learner-"): path for path in folder.glob(f"learner-*/{name}")}
-    return dict(sorted((int(rank), path) for rank, path in found.items() if rank.isdecimal()))
+        return names.find_learners(folder, name)
 
 
 def _describe(label: str) -> str:

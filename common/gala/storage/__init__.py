@@ -10,7 +10,7 @@ All calls block and are thread-safe. obstore is imported by the first request.
 from gala.storage.backend.errors import DeleteDeniedError, StorageError, StorageRefusedError, retry
 from gala.storage.backend.store import Store, open_store
 from gala.storage.backend.uri import is_uri, run_uri
-from gala.storage.format.claims import Claim, read_claim
+from gala.storage.format.claims import Claim, read_claim, read_json
 from gala.storage.format.listing import RunFiles
 from gala.storage.reader.download import download_model, download_run
 from gala.storage.reader.reading import copy_for_evaluation, copy_for_loading, copy_for_report
@@ -40,6 +40,7 @@ __all__ = [
     "is_uri",
     "open_store",
     "read_claim",
+    "read_json",
     "restore",
     "retry",
     "run_uri",

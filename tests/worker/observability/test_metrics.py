@@ -136,7 +136,7 @@ def test_a_file_that_is_one_unfinished_line_is_emptied(tmp_path: Path) -> None:
 
 
 def test_a_long_file_loses_its_unfinished_line_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(metrics, "MAX_PARTIAL_LINE", 16)
+    monkeypatch.setattr("gala.formats.metric_records.MAX_PARTIAL_LINE", 16)
     path = tmp_path / "metrics.jsonl"
     path.write_text('{"a": 1}\n' * 10 + '{"kind"')
     JsonLines(path).close()

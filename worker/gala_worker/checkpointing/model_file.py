@@ -17,9 +17,9 @@ The metadata has `format` and `schema`, and as JSON:
 from __future__ import annotations
 
 import hashlib
+import io
 import json
 import math
-import struct
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -242,7 +242,7 @@ def read_model(path: Path) -> StoredModel:
     try:
         content = path.read_bytes()  # safetensors cannot open paths that are not UTF-8
         tensors = safetensors.torch.load(content)
-        metadata = migrate(_metadata(content), path)
+        metadata = migrate(model_card.read_header(io.BytesIO(content)).get(model_card.METADATA) or {}, path)
         description = _parse_description(metadata)
         spec, record = (json.loads(metadata.get(key, "{}")) for key in ("spec", "record"))
         omitted = Reference.from_json(text) if (text := metadata.get(model_card.FROZEN_WEIGHTS)) else None
@@ -439,13 +439,6 @@ def _format_bounds(bounds: Tensor, start: int) -> str:
     before, after = "..., " if start else "", ", ..." if stop < bounds.shape[1] else ""
     sides = (", ".join(f"{bound:.7g}" for bound in side[start:stop]) for side in bounds.tolist())
     return " to ".join(f"[{before}{side}{after}]" for side in sides)
-
-
-def _metadata(content: bytes) -> dict[str, str]:
-    """Return the metadata of a valid safetensors file, which starts with an 8-byte length and a JSON header."""
-    (length,) = struct.unpack_from("<Q", content)
-    metadata: dict[str, str] | None = json.loads(content[8 : 8 + length]).get("__metadata__")
-    return metadata or {}
 
 
 def averaging_weight(record: Mapping[str, Any]) -> float:

@@ -35,8 +35,7 @@ def apply_settings(plan: RunPlan, overrides: Sequence[str]) -> RunPlan:
     for path in (text.partition("=")[0].strip() for text in overrides):
         if not any(f"{path}.".startswith(f"{each}.") for each in allowed):
             raise UsageError(f"{path}: cannot be set for a trained model; these can: {', '.join(allowed)}")
-    document = {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": plan.run_name}}
-    new = parse(override(document | {"spec": spec.model_dump(mode="json", by_alias=True)}, overrides)).spec
+    new = parse(override(names.wrap_spec(plan.run_name, spec.model_dump(mode="json", by_alias=True)), overrides)).spec
     if hidden := sorted(mapping(given, "spec", "environment", "kwargs").keys() & (new.evaluation.kwargs or {}).keys()):
         raise UsageError(
             f"spec.environment.kwargs.{hidden[0]}: evaluations use spec.evaluation.kwargs.{hidden[0]}; set that instead"

@@ -401,7 +401,7 @@ def _get_spaces(env: Any) -> EnvironmentSpaces:
 
 
 def _read_spec(path: Path, model: model_file.StoredModel) -> RunSpec:
-    document = {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "model"}, "spec": model.spec}
+    document = names.wrap_spec("model", model.spec)
     try:
         return specs.parse(document, unknown="ignore").spec.with_conventions(model.conventions)
     except SpecError as error:

@@ -15,8 +15,8 @@ from typing import Any, BinaryIO, Final
 
 from gala import names
 from gala.formats import frozen_files, live_files
+from gala.formats.metric_records import find_end_of_lines
 from gala_worker.observability.downloads import list_event_files, read_chunks
-from gala_worker.observability.metrics import MAX_PARTIAL_LINE
 
 _FIRST_LINE_BYTES: Final = 4096
 
@@ -36,7 +36,7 @@ class LiveFile:
         self._file = _open_regular_file(frozen_files.locate(directory, path))
         try:
             status = os.fstat(self._file.fileno())
-            self.num_bytes = self._last_line_end(0, status.st_size) if self._has_lines else status.st_size
+            self.num_bytes = find_end_of_lines(self._file, status.st_size) if self._has_lines else status.st_size
             self.id = hashlib.sha256(self._identity(status)).hexdigest()[:16]
         except OSError:
             self.close()
@@ -47,7 +47,7 @@ class LiveFile:
         end = offset + live_files.MAX_BYTES
         if end >= self.num_bytes or self._path in live_files.REPLACED_FILES:
             return self.num_bytes - offset
-        return (self._last_line_end(offset, end) if self._has_lines else end) - offset
+        return (find_end_of_lines(self._file, end, offset) if self._has_lines else end) - offset
 
     def chunks(self, offset: int, num_bytes: int) -> AsyncGenerator[bytes, None]:
         """Yield `num_bytes` from `offset` in chunks, reading on another thread."""
@@ -68,12 +68,6 @@ class LiveFile:
         if self._path in live_files.REPLACED_FILES:
             return f"{status.st_ino} {status.st_mtime_ns} {status.st_size}".encode()
         return self._path.encode()  # the other names are never used for two contents
-
-    def _last_line_end(self, start: int, end: int) -> int:
-        """Return the position after the last newline before `end`, and at least `start`."""
-        start = max(start, end - MAX_PARTIAL_LINE)
-        self._file.seek(start)
-        return start + self._file.read(end - start).rfind(b"\n") + 1
 
 
 def list_files(directory: Path) -> list[dict[str, Any]]:

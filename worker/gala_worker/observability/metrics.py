@@ -38,8 +38,6 @@ log = logging.getLogger(__name__)
 
 MAX_QUEUED: Final = 4096
 """The queue's capacity: hours of a stalled disk at one record every five seconds."""
-MAX_PARTIAL_LINE: Final = 2**20
-"""The number of bytes at the end of the file that are searched for the last newline. Lines are far shorter."""
 RESTART_EVENT: Final = "simulator-restart"
 CORRECTION_EVENT: Final = "correction"
 
@@ -157,7 +155,7 @@ class JsonLines:
     def __init__(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         self._file = path.open("ab+", buffering=0)
-        self._cut_unfinished_line()
+        self._file.truncate(metric_records.find_end_of_lines(self._file, self._file.seek(0, os.SEEK_END)))
 
     def write(self, record: Mapping[str, Any]) -> None:
         """Append one line.
@@ -171,14 +169,6 @@ class JsonLines:
 
     def close(self) -> None:
         self._file.close()
-
-    def _cut_unfinished_line(self) -> None:
-        size = self._file.seek(0, os.SEEK_END)
-        start = max(0, size - MAX_PARTIAL_LINE)
-        self._file.seek(start)
-        tail = self._file.read(size - start)
-        self._file.truncate(start + tail.rfind(b"\n") + 1)
-        self._file.seek(0, os.SEEK_END)
 
 
 class _GuardedSink:

@@ -13,14 +13,13 @@ import signal
 import sys
 import time
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Final
 
 from gala import names
-from gala.errors import GalaError, UsageError
+from gala.errors import GalaError
 from gala.formats import pod_status
 from gala.placement import pods
-from gala.plan import LearnerPlan, RunPlan
+from gala.plan import LearnerPlan, RunPlan, read_plan_text
 from gala.processes.gpus import assign_gpu
 from gala.processes.guard import adopt_orphans
 from gala.processes.supervisor import build_worker_environment
@@ -60,7 +59,7 @@ class PodRunner:
             SpecError: the plan is invalid.
         """
         self._config, self._output, self._command = config, output, command
-        self._plan_text = _read_plan(config.plan_file)
+        self._plan_text = read_plan_text(config.plan_file)
         self._plan = RunPlan.from_json(self._plan_text)
         self._plan_error = ""
         failures, misconfigured = pod_status.read_failures(os.environ)
@@ -124,7 +123,7 @@ class PodRunner:
     def _poll_plan(self, now: float) -> None:
         """Apply a changed plan of this run. Its epoch may be the same: the backoff limit changes without a new one."""
         try:
-            text = _read_plan(self._config.plan_file)
+            text = read_plan_text(self._config.plan_file)
             if text == self._plan_text:
                 return
             self._plan_text = text
@@ -149,10 +148,3 @@ class PodRunner:
         process = PipedProcess(self._command, environment, self._output, pod_status.log_prefix(learner.rank))
         log.info("started learner %d as process %d (threads: %s)", learner.rank, process.pid, threads)
         return process
-
-
-def _read_plan(path: Path) -> str:
-    try:
-        return path.read_text(encoding="utf-8", errors="replace")
-    except OSError as error:
-        raise UsageError(f"cannot read the plan {path}: {error.strerror}") from error

@@ -150,7 +150,7 @@ class ResultsStorage:
 
     def _fetch_result(self) -> None:
         plan = self._plan
-        record, card = (run_files.read_json(self._store, path) for path in (names.RUN_FILE, CARD))
+        record, card = (storage.read_json(self._store, path) for path in (names.RUN_FILE, CARD))
         is_ours = record.get("uid") == plan.run_uid == card.get("uid") and record.get("state") == "finished"
         if is_ours and (count(card, "globalSteps") or 0) >= plan.total_steps:
             for path in (best_model.MODEL, run_files.BEST_RECORD, *RESULT_FILES, *RECORD_FILES, names.REPORT_FILE):
@@ -182,7 +182,7 @@ class ResultsStorage:
         current, replaced = list[str](), list[str]()
         for rank in self._plan.stateful_ranks:
             final = f"{names.learner_directory(rank)}/{names.FINAL_DIRECTORY}"
-            record = run_files.read_json(stored, path := f"{final}/{names.MODEL_RECORD_FILE}")
+            record = storage.read_json(stored, path := f"{final}/{names.MODEL_RECORD_FILE}")
             if (
                 record.get("uid") == self._plan.run_uid
                 and (count(record, "globalSteps") or 0) >= self._plan.total_steps
@@ -200,7 +200,7 @@ class ResultsStorage:
         """Download the top stored model as the run's best. It may be of a rank that has left the run."""
         uids = self._connect().uids
         records = [path for path in stored.files if _BEST_RECORD.fullmatch(path)]
-        scores = {path: best_model.read_score(run_files.read_json(stored, path), *uids) for path in records}
+        scores = {path: best_model.read_score(storage.read_json(stored, path), *uids) for path in records}
         local = best_model.read_score(json_file(self._run_dir / run_files.BEST_RECORD), self._plan.run_uid)
         if max(scores.values(), default=-math.inf) > local:
             folder = max(scores, key=scores.__getitem__).removesuffix(run_files.BEST_RECORD)

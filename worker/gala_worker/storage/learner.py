@@ -288,7 +288,7 @@ class LearnerStorage:
     def _restore_best(self, lease: storage.Lease) -> None:
         """Keep the better of the stored best model and one that was saved during an outage."""
         files = storage.RunFiles(self._store, f"{self._prefix}/{names.BEST_DIRECTORY}")
-        stored = run_files.read_json(files, f"{self._prefix}/{run_files.BEST_RECORD}")
+        stored = storage.read_json(files, f"{self._prefix}/{run_files.BEST_RECORD}")
         local = json_file(self._folder / run_files.BEST_RECORD)
         if best_model.read_score(stored, *lease.uids) > best_model.read_score(local, *lease.uids):
             for path in (best_model.MODEL, run_files.BEST_RECORD):

@@ -12,7 +12,7 @@ import time
 from collections.abc import Collection
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from gala import names
 from gala.errors import CheckpointError, SpecError
@@ -23,7 +23,8 @@ from gala.spec import GalaRun, parse
 from gala.spec.checks.former_defaults import find_former_defaults, keep_batch_of, set_former_defaults
 from gala.spec.parsing import loader
 from gala.storage import Lease, RunFiles, Store
-from gala.support.safe_json import count, json_file, json_object, number
+from gala.storage.format.claims import read_json
+from gala.support.safe_json import count, json_file, number
 from gala_worker.checkpointing import best_model, model_file
 
 BEST_RECORD: Final = f"{names.BEST_DIRECTORY}/{names.MODEL_RECORD_FILE}"
@@ -32,15 +33,7 @@ BEST_RECORD: Final = f"{names.BEST_DIRECTORY}/{names.MODEL_RECORD_FILE}"
 
 def make_document(plan: RunPlan) -> GalaRun:
     """Return the GalaRun that has the plan's name and spec."""
-    spec = plan.spec.model_dump(mode="json", by_alias=True)
-    return parse(
-        {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": plan.run_name}, "spec": spec}
-    )
-
-
-def read_json(store: Store | RunFiles, path: str) -> dict[str, Any]:
-    """Return a stored JSON object; empty if it is missing or damaged. Raises: StorageError."""
-    return json_object(store.read(path) or b"") or {}
+    return parse(names.wrap_spec(plan.run_name, plan.spec.model_dump(mode="json", by_alias=True)))
 
 
 def store_description(lease: Lease, plan: RunPlan, run_dir: Path) -> None:

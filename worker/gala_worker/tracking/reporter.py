@@ -112,10 +112,7 @@ class Reporter:
             yield from rest[-1:]
 
     def _list_ranks(self) -> list[int]:
-        if self._source.rank is not None:
-            return [self._source.rank]
-        suffixes = (folder.name.removeprefix("learner-") for folder in self._source.run_dir.glob("learner-*"))
-        return sorted(int(suffix) for suffix in suffixes if suffix.isdecimal())
+        return [*names.find_learners(self._source.run_dir)] if self._source.rank is None else [self._source.rank]
 
     def _read_records(self, rank: int) -> Iterator[tuple[str, int, dict[str, Any]]]:
         """Yield a learner's new records that belong to the source, each with its incarnation and its number in that."""

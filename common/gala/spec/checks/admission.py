@@ -174,7 +174,7 @@ def _check_valid_sections(data: Mapping[str, Any]) -> Iterator[Problem]:
     if not isinstance(given, Mapping):
         return
     spec = {"environment": {"id": "any"}}
-    minimal = {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "any"}, "spec": spec}
+    minimal = names.wrap_spec("any", spec)
     sections: list[dict[str, Any]] = [{"metadata": data.get("metadata")}]
     sections += [{"spec": {**spec, name: given.get(name)}} for name in ("worker", "gossip", "checkpoint", "code")]
     for section in sections:

@@ -79,7 +79,7 @@ def read_claim(store: Store) -> Claim | None:
     if not generation:
         return None
     where = f"{store.uri}/{claim_path(generation)}"
-    document = _read_json(store, claim_path(generation))
+    document = read_json(store, claim_path(generation))
     version, started = (safe_json.count(document, key) or 0 for key in ("format", "conventions"))
     if version > FORMAT or started > conventions.LATEST:
         raise StorageRefusedError(f"{where} was written by a newer version of GALA; upgrade GALA")
@@ -130,9 +130,9 @@ def suggest_other_name(name: str) -> str:
 
 
 def _refuse_finished(store: Store, name: str, spec: RunSpec) -> None:
-    if _read_json(store, names.RUN_FILE).get("state") != "finished":
+    if read_json(store, names.RUN_FILE).get("state") != "finished":
         return
-    plan = _read_json(store, names.PLAN_FILE)
+    plan = read_json(store, names.PLAN_FILE)
     steps = safe_json.count(plan, "spec", "totalSteps") or 0
     before, after = safe_json.mapping(plan, "spec"), spec.model_dump(mode="json", by_alias=True)
     limits = early_end.list_limits(before) if plan.get("endsAtSteps") is not None else []
@@ -145,20 +145,19 @@ def _refuse_finished(store: Store, name: str, spec: RunSpec) -> None:
     )
 
 
-def _read_json(store: Store, path: str) -> dict[str, Any]:
+def read_json(store: Store | RunFiles, path: str) -> dict[str, Any]:
+    """Return a stored JSON object; empty if it is missing or damaged. Raises: StorageError."""
     return safe_json.json_object(store.read(path) or b"") or {}
 
 
 def _parse_spec(spec: object) -> RunSpec | None:
     """Parse a stored spec, so that fields added by a later version of GALA get their defaults."""
-    document = {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "stored"}, "spec": spec}
     try:
-        return parse(document, unknown="ignore").spec
+        return parse(names.wrap_spec("stored", spec), unknown="ignore").spec
     except SpecError:
         return None
 
 
 def _wrap_spec(spec: RunSpec) -> GalaRun:
-    document = {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "stored"}}
     minimal = {"environment": {"id": "CartPole-v1"}, "totalSteps": 1}
-    return parse(document | {"spec": minimal}).model_copy(update={"spec": spec})
+    return parse(names.wrap_spec("stored", minimal)).model_copy(update={"spec": spec})

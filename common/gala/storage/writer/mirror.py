@@ -21,12 +21,13 @@ from typing import IO, NamedTuple
 from gala import names
 from gala.errors import GalaError, SupersededError, describe_exception
 from gala.formats import diagnostics, frozen_files, replay_files
+from gala.formats.metric_records import find_end_of_lines
 from gala.formats.worker_status import StorageStatus
 from gala.storage.backend.errors import MAX_BACKOFF_SECONDS, backoff_seconds
 from gala.storage.format import layout
 from gala.storage.writer.copying import copy_to_own_paths
 from gala.storage.writer.lease import Lease
-from gala.storage.writer.writing import FileWriter, find_end_of_lines
+from gala.storage.writer.writing import FileWriter
 
 log = logging.getLogger(__name__)
 

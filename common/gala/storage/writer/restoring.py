@@ -13,6 +13,7 @@ from typing import IO, Final
 from gala import names
 from gala.errors import CheckpointError
 from gala.formats import replay_files
+from gala.formats.metric_records import find_end_of_lines
 from gala.storage.backend.errors import StorageRefusedError
 from gala.storage.backend.store import PART_BYTES
 from gala.storage.format import layout
@@ -21,7 +22,6 @@ from gala.storage.format.listing import RunFiles
 from gala.storage.format.versions import NO_SESSION
 from gala.storage.reader.download import Report, download_checkpoint, download_part, sort_plain_files
 from gala.storage.writer.lease import Lease
-from gala.storage.writer.writing import find_end_of_lines
 from gala.support import atomic
 
 log = logging.getLogger(__name__)

@@ -21,7 +21,6 @@ MAX_SEGMENT_BYTES: Final = 64 * 2**20
 """Writers and readers hold a few segments in memory."""
 MAX_DELETIONS: Final = 64
 """The most that one call of `clean` deletes, so that uploads never wait long."""
-MAX_LINE_BYTES: Final = 2**20
 
 
 class FileWriter:
@@ -109,9 +108,3 @@ class FileWriter:
     def _discard(self, pieces: Iterable[Piece]) -> None:
         for piece in pieces:
             (self._copies if piece.session == NO_SESSION else self._obsolete).add(piece.key)
-
-
-def find_end_of_lines(file: IO[bytes], size: int) -> int:
-    """Return the size without a last line that is still being written."""
-    start = max(0, size - MAX_LINE_BYTES)
-    return start + os.pread(file.fileno(), size - start, start).rfind(b"\n") + 1

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import json
 import math
+import os
 import re
-import struct
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,7 +17,7 @@ from pathlib import Path
 import numpy as np
 import numpy.typing as npt
 
-from gala.formats import diagnostics
+from gala.formats import diagnostics, model_card
 from gala.formats.diagnostics import TraceError as TraceError
 from gala.names import learner_directory
 from gala.report.read import Run
@@ -25,7 +25,6 @@ from gala.report.read import Run
 Array = npt.NDArray[np.float64]
 
 _TRACE = re.compile(r"trace-(\d+)\.jsonl")
-_MAX_HEADER_BYTES = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,18 +119,15 @@ def read_tensor(path: Path, name: str) -> Array:
     """
     try:
         with path.open("rb") as file:
-            (size,) = struct.unpack("<Q", file.read(8))
-            if size > _MAX_HEADER_BYTES:
-                raise TraceError(f"{path}: not a safetensors file")
-            entry = json.loads(file.read(size))[name]
+            entry = model_card.read_header(file)[name]
             begin, end = entry["data_offsets"]
             if entry["dtype"] != "F32" or len(entry["shape"]) != 1:
                 raise TraceError(f"{path}: {name} is {entry['dtype']} {entry['shape']}, expected one dimension of F32")
-            file.seek(8 + size + begin)
+            file.seek(begin, os.SEEK_CUR)
             data = file.read(end - begin)
             if len(data) != 4 * entry["shape"][0]:
                 raise TraceError(f"{path}: {name} is truncated")
-    except (OSError, ValueError, KeyError, TypeError, RecursionError, struct.error) as error:
+    except (OSError, ValueError, KeyError, TypeError) as error:
         raise TraceError(f"{path}: {name} cannot be read ({type(error).__name__}: {error})") from error
     return np.frombuffer(data, "<f4").astype(np.float64)
 

@@ -50,7 +50,7 @@ class RunSteps:
             self._plan = safe_json.json_file(self._folder / names.PLAN_FILE)
         else:
             paths = list(self._stored.files)
-            self._plan = safe_json.json_object(self._stored.read(names.PLAN_FILE) or b"") or {}
+            self._plan = storage.read_json(self._stored, names.PLAN_FILE)
         self._parts = sorted(filter(replay_files.is_part, paths))
         self.size = sum(map(replay_files.count_steps, self._parts))
         if not self._parts:

@@ -86,12 +86,9 @@ class ReplayStore:
     def _is_mine(self, path: str) -> bool:
         return replay_files.find_heir(replay_files.get_rank(path), self.learners, self.given_up) == self._rank
 
-    def _list_ranks(self) -> list[int]:
-        return [int(rank) for it in self._run_dir.glob("learner-*") if (rank := it.name.partition("-")[2]).isdecimal()]
-
     def _list(self, *, mine: bool = True) -> list[str]:
         """Return the parts that this learner answers for, or those of the others, the newest first."""
-        folders = map(names.learner_directory, self._list_ranks())
+        folders = map(names.learner_directory, names.find_learners(self._run_dir))
         paths = (f"{name}/{names.REPLAY_DIRECTORY}" for name in folders if self._is_mine(name) == mine)
         return replay_files.sort_parts(f"{it}/{file.name}" for it in paths for file in list_parts(self._run_dir / it))
 
@@ -250,7 +247,10 @@ class ReplayStore:
 
     def count_lost(self) -> dict[int, int]:
         """Return the lost steps of each rank that this learner answers for, unless it has none."""
-        kept, ranks = self._count_kept(), sorted({self._rank, *self._counters.progress, *self._list_ranks()})
+        kept, ranks = (
+            self._count_kept(),
+            sorted({self._rank, *self._counters.progress, *names.find_learners(self._run_dir)}),
+        )
         mine = (rank for rank in ranks if self._is_mine(names.learner_directory(rank)))
         lost = {rank: self._count_made(rank) - kept[names.learner_directory(rank)] for rank in mine}
         return {rank: steps for rank, steps in lost.items() if steps > 0}
