@@ -108,9 +108,6 @@ class _RunCollector(Collector):
         self._cache = cache
         self._depth = depth
 
-    def describe(self) -> Iterable[Metric]:
-        return []
-
     def collect(self) -> Iterable[Metric]:
         depth = GaugeMetricFamily("galarun_operator_queue_depth", "Runs waiting in the work queue.")
         depth.add_metric([], self._depth())

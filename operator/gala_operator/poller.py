@@ -15,7 +15,6 @@ import logging
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from types import TracebackType
 from typing import Any, Final, TypeVar
 
 import aiohttp
@@ -23,6 +22,7 @@ import aiohttp
 from gala import names
 from gala.crd.status_schema import MAX_URI
 from gala.formats import access, pod_status, worker_status
+from gala.processes.ports import format_address
 from gala.spec.defaults import choose_total_steps
 from gala.support import http_client
 from gala.support.safe_json import count, json_object, mapping, number, text
@@ -44,7 +44,7 @@ MAX_EAGER: Final = 64
 EAGER_SECONDS: Final = 2.0
 NEAR_THE_END: Final = 0.02
 """Fraction of the run's steps that is left when polling becomes eager."""
-MAX_BODY_BYTES: Final = 1 << 20
+MAX_BODY_BYTES: Final = http_client.MAX_STATUS_BYTES
 TIMEOUT_SECONDS: Final = 3.0
 MAX_CONNECTIONS: Final = 512
 """Well above `MAX_EAGER`, so that one run's unresponsive learners do not block other runs."""
@@ -87,7 +87,7 @@ class Poller:
         self._port = port
         self._clock = clock
         self._runs: dict[Key, _PolledRun] = {}
-        self._session: aiohttp.ClientSession | None = None
+        self._session: aiohttp.ClientSession
 
     async def __aenter__(self) -> Poller:
         self._session = aiohttp.ClientSession(
@@ -97,15 +97,12 @@ class Poller:
         )
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *error: object) -> None:
         tasks = [polled.task for polled in self._runs.values() if polled.task is not None]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        if self._session is not None:
-            await self._session.close()
+        await self._session.close()
 
     def watch(self, key: Key, wanted: bool) -> None:
         """Record a reconcile, and start or stop polling the run. A newly watched run is polled at once."""
@@ -132,7 +129,7 @@ class Poller:
 
         async def post(url: str) -> bool:
             headers = access.to_headers(token)
-            async with http_client.request(self._open_session(), "POST", url, headers, ssl=False) as response:
+            async with http_client.request(self._session, "POST", url, headers, ssl=False) as response:
                 return response.status == access.UNAUTHORIZED
 
         try:
@@ -281,7 +278,7 @@ class Poller:
         return True
 
     async def _fetch(self, ip: str, port: int) -> Mapping[str, Any] | None:
-        session, body, answer = self._open_session(), bytearray(), None
+        session, body, answer = self._session, bytearray(), None
         try:
             await http_client.get(session, self._url(ip, port, "/status"), body.extend, max_bytes=MAX_BODY_BYTES)
         except http_client.StatusError:
@@ -297,12 +294,7 @@ class Poller:
         return answer
 
     def _url(self, ip: str, port: int, path: str) -> str:
-        return f"http://{f'[{ip}]' if ':' in ip else ip}:{self._port + port - names.PORT_HTTP}{path}"
-
-    def _open_session(self) -> aiohttp.ClientSession:
-        if self._session is None:
-            raise RuntimeError("the poller has not been entered")
-        return self._session
+        return f"http://{format_address(ip, self._port + port - names.PORT_HTTP)}{path}"
 
 
 def parse_learner_progress(answer: Mapping[str, Any], *, rank: int, pod_uid: str) -> LearnerProgress | None:

@@ -9,7 +9,6 @@ card's `evaluationError` gives the reason, and the launcher fails the run. The e
 from __future__ import annotations
 
 import argparse
-import itertools
 import json
 import logging
 import platform
@@ -38,6 +37,7 @@ from gala.formats.notices import (
     Kind,
     Notice,
     describe_lost_steps,
+    read_events,
     select_notices,
     write_notices,
 )
@@ -60,7 +60,7 @@ from gala_worker.evaluation.scheduling.isolation import has_independent_instance
 from gala_worker.gossip import history
 from gala_worker.model.flat import ModelDescription, Schema
 from gala_worker.observability import correction_record, servers
-from gala_worker.observability.metrics import read_notices, read_records
+from gala_worker.observability.metrics import read_records
 from gala_worker.observability.telemetry import describe_network
 from gala_worker.players import evaluation_seed, open_plan
 from gala_worker.system.lifecycle.slow_imports import exit_now
@@ -108,7 +108,7 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
     if lost := _count_lost_steps(plan, files):
         card[worker_status.LOST_STEPS] = lost
     of_training += describe_lost_steps(lost) + _add_hosts(card, dict(zip(plan.ranks, files, strict=True)))
-    of_training += itertools.chain.from_iterable(map(read_notices, files))
+    of_training += (notice for file in files for notice in read_events(read_records(file, "event")))
     is_suspicious = _add_restarts(card, files, plan)
     of_training += servers.check_learners(read_records(file, "event") for file in files)
     # A status has room for only the first of the card's notices, which must include those of the final evaluation.

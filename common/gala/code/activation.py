@@ -23,6 +23,7 @@ from gala.code.bundle import PackedBundle
 from gala.code.manifest import Manifest
 from gala.errors import SpecError, UsageError
 from gala.pickled import code_file
+from gala.processes.guarded import set_variables
 from gala.spec import GalaRun, RunSpec
 from gala.spec import code as code_spec
 from gala.spec.code import Code
@@ -119,8 +120,7 @@ def select(run_dir: Path, spec: RunSpec, *, echo: Echo = print_to_stderr) -> Pat
     if os.environ.get(ENV_ID) != _hash(code_spec.identify(code)):
         _deselect()
         environment = set_up(code, _read_bundle(run_dir, code), find_cache(), echo=echo)
-        _replaced.update({key: os.environ.get(key) for key in environment})
-        os.environ.update(environment)
+        _replaced.update(set_variables(environment))
         before = list(sys.path)
         extend_import_path()
         _added.extend(entry for entry in sys.path if entry not in before)
@@ -261,11 +261,7 @@ def _deselect() -> None:
                 del sys.modules[name]
     sys.path[:] = list_own_import_path()
     _added.clear()
-    for key, value in _replaced.items():
-        if value is None:
-            os.environ.pop(key, None)
-        else:
-            os.environ[key] = value
+    set_variables(_replaced)
     _replaced.clear()
     importlib.invalidate_caches()
 

@@ -105,7 +105,7 @@ def build_comparison(runs: Sequence[Compared], metric: str, x: str) -> Compariso
                 label=label,
                 fields=fields,
                 runs=rows,
-                curve=(_average_scores if metric in _SCORES else _average)(list(filter(None, curves))),
+                curve=_average(list(filter(None, curves)), waits_for_all=metric not in _SCORES),
                 score=fmean(greedy) if greedy else None,
                 sampled_score=fmean(sampled) if sampled else None,
             )
@@ -136,8 +136,8 @@ def _build_curve(run: Run, metric: str, x: str) -> list[Point]:
     return points[:: -1 - len(points) // MAX_POINTS][::-1]
 
 
-def _average_scores(seeds: Sequence[Sequence[Point]]) -> list[Point]:
-    """Return the mean and range of evaluations, at those of the shortest curve. The others' are interpolated."""
+def _average(seeds: Sequence[Sequence[Point]], *, waits_for_all: bool) -> list[Point]:
+    """Return the mean and range at the points of the shortest curve, after which it would jump. Others interpolate."""
 
     def interpolate(curve: Sequence[Point], at: float) -> float:
         after = min(bisect_left(curve, at, key=lambda point: point.x), len(curve) - 1)
@@ -145,16 +145,7 @@ def _average_scores(seeds: Sequence[Sequence[Point]]) -> list[Point]:
         return left.mean + (right.mean - left.mean) * (min(1, (at - left.x) / (right.x - left.x)) if after else 0)
 
     places = [point.x for point in min(seeds, key=lambda curve: curve[-1].x, default=())]
+    if waits_for_all and places:  # until each has begun
+        places = places[min(bisect_left(places, max(curve[0].x for curve in seeds)), len(places) - 1) :]
     values = [[interpolate(curve, at) for curve in seeds] for at in places]
     return [Point(at, fmean(each), min(each), max(each)) for at, each in zip(places, values, strict=True)]
-
-
-def _average(seeds: Sequence[Sequence[Point]]) -> list[Point]:
-    """Return the mean and range of the curves as far as all of them reach. It would jump where one begins or ends."""
-    if not seeds:
-        return []
-    first = max(curve[0].x for curve in seeds)
-    last = max(first, min(curve[-1].x for curve in seeds))
-    places = sorted({point.x for curve in seeds for point in curve if first <= point.x <= last})
-    series = [metrics.Series([it.x for it in each], [it.mean for it in each], [last] * len(each)) for each in seeds]
-    return metrics.combine(series, metrics.thin(places, MAX_POINTS))

@@ -17,7 +17,6 @@ from gala import names
 from gala.errors import GalaError, NotFoundError, UsageError
 from gala.formats import live_files
 from gala.formats.worker_status import WorkerStatus
-from gala.local.status import MAX_STATUS_BYTES
 from gala.placement import pods
 from gala.plan import RunPlan
 from gala.remote import fetch
@@ -26,6 +25,7 @@ from gala.remote.files import live, stored
 from gala.remote.files.pod_http import PodConnection, connect_to_pod
 from gala.remote.view import RunView
 from gala.run_folder.summaries import write_report
+from gala.support.http_client import MAX_STATUS_BYTES
 from gala.support.safe_json import count, json_object, text
 
 MAX_REQUESTS: Final = 16

@@ -7,6 +7,7 @@ for as long, and has no chain of in-peers that leads to the sender.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
@@ -14,7 +15,7 @@ from gala.formats.worker_status import WorkerStatus
 
 SPLIT: Final = "Split"
 """The reason of the condition RingFormed."""
-MAX_NAMED_RANKS: Final = 8
+MAX_NAMED_RANGES: Final = 6
 
 
 def describe_split(statuses: Iterable[WorkerStatus], address: Callable[[int], str]) -> str:
@@ -52,7 +53,10 @@ def _find_closed_group(rank: int, training: Mapping[int, WorkerStatus], *, witho
 
 
 def name_learners(ranks: Iterable[int]) -> str:
-    """Return `learner 2` or `learners 2, 3`; of a long list, only the first ranks and the number of the others."""
+    """Return `learner 3` or `learners 0–5, 7`; of a long list, only the number of learners."""
     ordered = sorted(ranks)
-    more = f" and {len(ordered) - MAX_NAMED_RANKS} more" if len(ordered) > MAX_NAMED_RANKS else ""
-    return f"learner{'s' * (len(ordered) > 1)} {', '.join(map(str, ordered[:MAX_NAMED_RANKS]))}{more}"
+    runs = [[rank for _, rank in run] for _, run in itertools.groupby(enumerate(ordered), lambda it: it[1] - it[0])]
+    parts = [f"{run[0]}–{run[-1]}" if len(run) > 2 else ", ".join(map(str, run)) for run in runs]
+    if len(parts) > MAX_NAMED_RANGES:
+        return f"{len(ordered)} learners"
+    return f"learner{'s' * (len(ordered) > 1)} {', '.join(parts)}"

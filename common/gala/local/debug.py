@@ -18,7 +18,7 @@ from typing import Any
 
 from gala.algorithms import ALGORITHMS
 from gala.local.process import choose_directory
-from gala.processes.guarded import GuardedProcess
+from gala.processes.guarded import GuardedProcess, set_variables
 from gala.processes.signals import Interrupts
 from gala.processes.supervisor import EXIT_COMPLETE
 from gala.spec import GalaRun, RunSpec
@@ -115,14 +115,9 @@ class InProcessWorker(GuardedProcess):
 @contextlib.contextmanager
 def _enter(environment: Mapping[str, str], directory: Path | str | None) -> Iterator[None]:
     """Give this process a worker's variables and working directory inside the context."""
-    before = {name: os.environ.get(name) for name in environment}
-    os.environ.update(environment)
+    before = set_variables(environment)
     try:
         with contextlib.chdir(directory or os.curdir):
             yield
     finally:
-        for name, value in before.items():
-            if value is None:
-                os.environ.pop(name, None)
-            else:
-                os.environ[name] = value
+        set_variables(before)

@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from gala.errors import describe_installation
+from gala.processes.gpus import VISIBLE
 from gala.run_folder.rundir import read_last_records
 from gala.support import safe_json
 
@@ -34,45 +35,34 @@ NEGLIGIBLE_SECONDS: Final = 20.0
 """A session shorter than this may have written no line. Its energy is small enough to ignore."""
 
 
-@dataclass(kw_only=True, slots=True)
-class _Zone:
-    file: Path
-    range_microjoules: int
-    last: int = 0
-
-    def read_consumed(self) -> int:
-        """Return the microjoules since the last call. Raises: OSError or ValueError."""
-        now = _read_integer(self.file)
-        # The counter wraps at its range. That takes minutes to hours under load, so at most once between reads.
-        delta = now - self.last if now >= self.last else now - self.last + self.range_microjoules
-        self.last = now
-        return delta
-
-
 class Rapl:
     """The CPUs' energy counters, read through Linux's powercap interface."""
 
     def __init__(self, root: Path = POWERCAP) -> None:
         """Open the counters. Raises: OSError or ValueError if one is unreadable; LookupError if there is none."""
-        self._zones: list[_Zone] = []
-        names: list[str] = []
-        for folder in _rapl_folders(root):
-            name = (folder / "name").read_text().strip()
-            if name.startswith(ZONES):
-                zone = _Zone(file=folder / "energy_uj", range_microjoules=_read_integer(folder / "max_energy_range_uj"))
-                zone.read_consumed()
-                self._zones.append(zone)
-                names.append(name)
-        if not names:
+        if not root.exists():
+            raise LookupError(f"there is no {root}")
+        # Such as `intel-rapl:0` and `intel-rapl:0:2`, also on AMD. `intel-rapl-mmio:0` is a duplicate.
+        folders = sorted(each for each in root.iterdir() if each.name.startswith("intel-rapl:"))
+        zones = {each: (each / "name").read_text().strip() for each in folders if (each / "energy_uj").exists()}
+        zones = {folder: name for folder, name in zones.items() if name.startswith(ZONES)}
+        if not zones:
             raise LookupError(f"{root} has no RAPL counter; virtual machines and containers often hide them")
-        self.source = f"RAPL: {', '.join(names)}"
+        self._ranges = {folder: _read_integer(folder / "max_energy_range_uj") for folder in zones}
+        self._last = self._read()
+        self.source = f"RAPL: {', '.join(zones.values())}"
 
     def read_consumed(self) -> float | None:
         """Return the joules since the last call, or None if a counter has become unreadable."""
         try:
-            return sum(zone.read_consumed() for zone in self._zones) / 1e6
+            before, self._last = self._last, self._read()
         except (OSError, ValueError):
             return None
+        # A counter wraps at its range. That takes minutes to hours under load, so at most once between reads.
+        return sum(now - before[it] + self._ranges[it] * (now < before[it]) for it, now in self._last.items()) / 1e6
+
+    def _read(self) -> dict[Path, int]:
+        return {folder: _read_integer(folder / "energy_uj") for folder in self._ranges}  # microjoules
 
 
 class Nvml:
@@ -164,9 +154,7 @@ class EnergyMeter:
     """The next line's prefix: a newline if a killed launcher left an incomplete line."""
 
     def __post_init__(self) -> None:
-        self._accumulators = {"cpu": self._open_cpu(), "gpu": self._open_gpu()}
-        for accumulator in self._accumulators.values() if self.has_other_hosts else ():
-            accumulator.counter, accumulator.missing = None, "the run uses several hosts"
+        self._accumulators = {kind: self._open(kind) for kind in ("cpu", "gpu")}
         before = next(filter(None, read_last_records(self.file)), {})
         with contextlib.suppress(OSError):
             self._prefix = "" if self.file.read_bytes()[-1:] in b"\n" else "\n"
@@ -195,30 +183,17 @@ class EnergyMeter:
             file.write(f"{self._prefix}{json.dumps(line)}\n")
             self._prefix = ""
 
-    def _open_cpu(self) -> _Accumulator:
+    def _open(self, kind: str) -> _Accumulator:
+        if self.has_other_hosts:
+            return _Accumulator(counter=None, missing="the run uses several hosts")
+        if kind == "gpu" and not self.gpus:
+            return _Accumulator(counter=None, missing="the run uses no GPU (spec.worker.gpus: 0)")
         try:
-            return _Accumulator(counter=Rapl(self.powercap))
+            return _Accumulator(counter=Rapl(self.powercap) if kind == "cpu" else Nvml(os.environ.get(VISIBLE)))
         except PermissionError as error:
             return _Accumulator(counter=None, missing=f"{error.filename} may be read by root only")
         except (OSError, ValueError, LookupError) as error:
             return _Accumulator(counter=None, missing=str(error))
-
-    def _open_gpu(self) -> _Accumulator:
-        if not self.gpus:
-            return _Accumulator(counter=None, missing="the run uses no GPU (spec.worker.gpus: 0)")
-        try:
-            return _Accumulator(counter=Nvml(os.environ.get("CUDA_VISIBLE_DEVICES")))
-        except LookupError as error:
-            return _Accumulator(counter=None, missing=str(error))
-
-
-def _rapl_folders(root: Path) -> list[Path]:
-    """List `intel-rapl:0`, `intel-rapl:0:2` and so on (same names on AMD). `intel-rapl-mmio:0` is a duplicate."""
-    try:
-        folders = sorted(entry for entry in root.iterdir() if entry.name.startswith("intel-rapl:"))
-    except FileNotFoundError as error:
-        raise LookupError(f"there is no {root}") from error
-    return [folder for folder in folders if (folder / "energy_uj").exists()]
 
 
 def _read_integer(file: Path) -> int:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import http.client
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -19,12 +18,9 @@ from gala.formats.worker_status import STATE, WorkerStatus, run_mean_return
 from gala.plan import LearnerPlan
 from gala.processes.supervisor import SupervisedLearner
 from gala.spec import GalaRun
-from gala.support import http_client
-from gala.support.safe_json import json_object
+from gala.support.http_client import fetch_status
 
 TIMEOUT_SECONDS: Final = 2.0
-MAX_STATUS_BYTES: Final = 1_000_000
-"""Larger than any status in a ring of 1,024 learners. A longer response is not from a GALA worker."""
 SILENT_SECONDS: Final = 5.0
 """A worker whose latest status is older than this is shown as silent."""
 DOWN_STATES: Final = ("starting", "backing off", "given up", "stopped")
@@ -79,21 +75,6 @@ class StatusPoller:
     def close(self) -> None:
         """Cancel queued requests. Those in flight end by their timeout."""
         self._pool.shutdown(wait=False, cancel_futures=True)
-
-
-def fetch_status(address: str, timeout_seconds: float = TIMEOUT_SECONDS) -> dict[str, Any] | None:
-    """GET a worker's /status; None unless it responds with a JSON object in time. Raises: ConnectionRefusedError."""
-    # Unlike urllib, http.client ignores proxy environment variables, which must not apply to loopback requests.
-    connection, body = http.client.HTTPConnection(address, timeout=timeout_seconds), bytearray()
-    try:
-        http_client.get_blocking(connection, "/status", body.extend, max_bytes=MAX_STATUS_BYTES)
-        return json_object(bytes(body))
-    except ConnectionRefusedError:
-        raise
-    except (OSError, http.client.HTTPException, ValueError, http_client.ResponseError):
-        return None
-    finally:
-        connection.close()
 
 
 def build_snapshot(

@@ -116,6 +116,13 @@ def complete_environment(environment: Mapping[str, str]) -> dict[str, str]:
     return {"PYTHONUNBUFFERED": "1", **os.environ, **environment}
 
 
+def set_variables(changes: Mapping[str, str | None]) -> dict[str, str | None]:
+    """Set this process's environment variables, remove those that are None, and return the changes that undo it."""
+    before = {name: os.environ.pop(name, None) for name in changes}
+    os.environ.update({name: value for name, value in changes.items() if value is not None})
+    return before
+
+
 def describe_signal_exit(code: int) -> str:
     """Describe an exit caused by a signal. SIGKILL often comes from the kernel's out-of-memory killer."""
     if -code in (signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.SIGABRT):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import importlib
 import importlib.util
 import re
@@ -38,36 +39,30 @@ def check_installation() -> None:
         raise UsageError("gala tensorboard needs TensorBoard; install it with: pip install tensorboard")
 
 
-def show_folder(folder: Path, *, port: int | None, echo: Echo) -> int:
-    """Serve the events in a local folder until a stop signal, and return its exit code. Raises: UsageError."""
+def show_folder(folder: Path, *, port: int | None, echo: Echo, update: Update | None = None) -> int:
+    """Serve the events in a folder until a stop signal, and return its exit code. `update` adds to them meanwhile.
+
+    Raises: GalaError, also if the first download fails. Later failures are reported and retried.
+    """
+    is_active, last_problem = update is not None and _try_update(update, folder), ""
     with Interrupts() as interrupts:
         _start_server(folder, port, echo)
         while not interrupts.received:
             interrupts.wait(REFRESH_SECONDS)
+            try:
+                if update is not None and is_active and not interrupts.received:
+                    is_active, last_problem = _try_update(update, folder), ""
+            except GalaError as error:
+                if str(error) != last_problem:
+                    echo(f"{error}; retrying")
+                last_problem = str(error)
         return interrupts.exit_code
 
 
 def show_downloads(update: Update, *, port: int | None, echo: Echo) -> int:
-    """Serve the events that `update` downloads until a stop signal, and return its exit code.
-
-    Raises: GalaError if the first download fails. Later failures are reported and retried.
-    """
+    """Like `show_folder`, for the events that `update` downloads."""
     with tempfile.TemporaryDirectory(prefix="gala-tensorboard-") as scratch:
-        folder, last_problem = Path(scratch), ""
-        is_active = _try_update(update, folder)
-        with Interrupts() as interrupts:
-            _start_server(folder, port, echo)
-            while True:
-                if not interrupts.received:
-                    interrupts.wait(REFRESH_SECONDS)
-                if interrupts.received:
-                    return interrupts.exit_code
-                try:
-                    is_active, last_problem = is_active and _try_update(update, folder), ""
-                except GalaError as error:
-                    if str(error) != last_problem:
-                        echo(f"{error}; retrying")
-                    last_problem = str(error)
+        return show_folder(Path(scratch), port=port, echo=echo, update=update)
 
 
 def follow_uri(uri: str) -> Update:
@@ -93,7 +88,7 @@ class ClusterEvents:
         self._run = run
         self._echo = echo
         self._has_read_storage = False
-        self._notes: set[str] = set()
+        self._note_once = functools.cache(echo)
 
     def update(self, folder: Path) -> bool:
         """See `Update`."""
@@ -149,11 +144,6 @@ class ClusterEvents:
             self._echo(f"warning: the end of the curves may be missing: {error}")
         if not _has_events(folder):
             raise UsageError(f"{run.name} has ended ({run.state}) and has left no TensorBoard events")
-
-    def _note_once(self, note: str) -> None:
-        if note not in self._notes:
-            self._notes.add(note)
-            self._echo(note)
 
 
 def _try_update(update: Update, folder: Path) -> bool:

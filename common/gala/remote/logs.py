@@ -7,6 +7,7 @@ of learners whose pods are gone come from the run's storage, if it has one.
 from __future__ import annotations
 
 import collections
+import functools
 import itertools
 import math
 import queue
@@ -205,9 +206,8 @@ class _LogReaders:
         self._lines = lines
         self._tail = tail
         self._rank = rank
-        self._note = note
+        self._note_once = functools.cache(lambda pod_uid, notice: note(notice))
         self._readers: dict[str, _LogReader] = {}
-        self._noted: set[tuple[str, str]] = set()
         self._stop = threading.Event()
 
     @property
@@ -229,14 +229,14 @@ class _LogReaders:
                 shown = _LineFilter(pod=pod, rank=self._rank, pod_capacity=pod_capacity)
                 self._readers[pod.uid] = _LogReader(self._cluster, pod, shown, self._tail, self._lines, self._stop)
             elif reader is None:
-                self._note_once(pod, f"{pod.name} has no log yet: {pod.reason}")
+                self._note_once(pod.uid, f"{pod.name} has no log yet: {pod.reason}")
             elif isinstance(reader.error, UnreachableError):
-                self._note_once(pod, f"{pod.name}: {reader.error}; retrying")
+                self._note_once(pod.uid, f"{pod.name}: {reader.error}; retrying")
                 reader.start()
             elif pod.running and reader.seconds_since_end >= SETTLE_SECONDS:
                 reader.start()  # an API server that loses the pod's node ends the response as if the log were complete
             elif _is_permanent(reader.error):
-                self._note_once(pod, f"{pod.name}: {reader.error}")
+                self._note_once(pod.uid, f"{pod.name}: {reader.error}")
 
     def has_unfinished(self, pods: Sequence[Pod]) -> bool:
         """Return whether an exited pod's log is still being read. A running pod's log (the results pod) never ends."""
@@ -248,11 +248,6 @@ class _LogReaders:
         self._stop.set()
         while not self._lines.empty():  # unblock readers that are waiting to queue a line
             self._lines.get_nowait()
-
-    def _note_once(self, pod: Pod, notice: str) -> None:
-        if (pod.uid, notice) not in self._noted:
-            self._noted.add((pod.uid, notice))
-            self._note(notice)
 
 
 class _LogReader:

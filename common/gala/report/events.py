@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple
 
+from gala.formats.ring_split import name_learners
 from gala.formats.run_events import RunEvent
 from gala.report.read import LearnerRecords, Record, Run, get_integer, get_number, get_numbers
 from gala.support.safe_json import text
@@ -206,7 +207,7 @@ def _describe_events(learner: LearnerRecords, lost: set[int]) -> Iterator[_Line]
         elif "outPeers" in record and id(record) not in passing:
             before, out_peers = out_peers, [int(rank) for rank in get_numbers(record, "outPeers")]
             if has_gap and out_peers and out_peers != before:
-                predicate = f"now sends to {name_ranks(out_peers).lower()}"
+                predicate = f"now sends to {name_learners(out_peers)}"
         elif name == "ring" and (size := get_integer(record, "learners")):
             predicate = f"read a new plan for {size} learners"
         elif name in _SENTENCES and reason not in _PASSING_REFUSALS:
@@ -225,14 +226,4 @@ def _merge(lines: Iterable[_Line]) -> list[Event]:
             _, ranks = latest[predicate] = time, set()
             merged.append((time, level, predicate, ranks))
         ranks.add(rank)
-    return [Event(time, level, f"{name_ranks(ranks)} {predicate}") for time, level, predicate, ranks in merged]
-
-
-def name_ranks(ranks: Iterable[int]) -> str:
-    """Return a subject such as `Learner 3` or `Learners 0–5, 7`."""
-    ordered = sorted(ranks)
-    runs = [[rank for _, rank in run] for _, run in itertools.groupby(enumerate(ordered), lambda it: it[1] - it[0])]
-    parts = [f"{run[0]}–{run[-1]}" if len(run) > 2 else ", ".join(map(str, run)) for run in runs]
-    if len(parts) > 6:
-        return f"{len(ordered)} learners"
-    return f"Learner{'s' if len(ordered) > 1 else ''} {', '.join(parts)}"
+    return [Event(time, level, f"{name_learners(ranks).capitalize()} {words}") for time, level, words, ranks in merged]

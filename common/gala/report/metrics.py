@@ -58,7 +58,7 @@ class Point(NamedTuple):
     high: float
 
 
-class Series(NamedTuple):
+class _Series(NamedTuple):
     """Values over ascending x. Each holds until the next, but not beyond its `until`."""
 
     x: Sequence[float]
@@ -126,32 +126,23 @@ def combine_learners(learners: Sequence[LearnerRecords], x: str, metric: str, li
             else xs[i] + max(least, 3 * _find_interval(xs[max(0, i - RECENT_GAPS) : i + 1]))
             for i, process in enumerate(processes)
         ]
-        series.append(Series(xs, ys, until))
+        series.append(_Series(xs, ys, until))
     # The curve begins when the learners that report at about the same time have all done so. Their order means nothing.
     first = min(series, key=lambda each: each.x[0])
     second = first.x[1] if len(first.x) > 1 else math.inf
     start = max(each.x[0] for each in series if each.x[0] < second)
-    return combine(series, thin([at for at in places if not first.x[0] <= at < start], limit))
-
-
-def build_run_curve(learners: Sequence[LearnerRecords], x: str, metric: str = RETURN) -> list[Point]:
-    """Return the curve that every view of a run draws. Its return is the one that the terminal shows."""
-    return combine_learners(learners, x, LATEST_RETURN if metric == RETURN else metric, MAX_POINTS)
-
-
-def combine(series: Sequence[Series], places: Iterable[float]) -> list[Point]:
-    """Return the mean and the range of the values that hold at each place; NaN where none does."""
+    places = [at for at in places if not first.x[0] <= at < start]
     points = []
-    for at in places:
+    for at in places[:: -math.ceil(len(places) / limit)][::-1]:  # evenly spaced, and with the last
         values = [it.y[i] for it in series if (i := bisect_right(it.x, at) - 1) >= 0 and at <= it.until[i]]
         values = values or [math.nan]
         points.append(Point(at, math.fsum(values) / len(values), min(values), max(values)))
     return points
 
 
-def thin(places: Sequence[float], limit: int) -> Sequence[float]:
-    """Return at most `limit` evenly spaced entries, among them the last."""
-    return places[::-1][:: max(1, math.ceil(len(places) / limit))][::-1]
+def build_run_curve(learners: Sequence[LearnerRecords], x: str, metric: str = RETURN) -> list[Point]:
+    """Return the curve that every view of a run draws. Its return is the one that the terminal shows."""
+    return combine_learners(learners, x, LATEST_RETURN if metric == RETURN else metric, MAX_POINTS)
 
 
 def _find_interval(places: Sequence[float]) -> float:

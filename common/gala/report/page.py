@@ -6,6 +6,7 @@ import itertools
 import math
 import re
 from collections.abc import Iterator, Sequence
+from html import escape
 from importlib import resources
 
 from gala.display.table import RunSnapshot
@@ -37,7 +38,7 @@ from gala.report.render.formats import (
     format_score,
     format_timestamp,
 )
-from gala.report.render.markup import escape, render_badge, render_figure, render_note, render_swatch, render_tile
+from gala.report.render.markup import render_badge, render_figure, render_note, render_swatch, render_tile
 from gala.report.run_figures import compare, controller, episodes, learned_model, plots, tables, time_shares, timeline
 from gala.report.stamp import render_stamp
 from gala.support.plural import format_plural

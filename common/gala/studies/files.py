@@ -8,7 +8,6 @@ figures/summary.json       the numbers behind every plot
 from __future__ import annotations
 
 import json
-import math
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
@@ -67,13 +66,8 @@ def _dump_json(document: Mapping[str, Any]) -> str:
 
 def to_json_value(value: object) -> Any:
     """Convert `value` to JSON types, with floats rounded to five digits and NaN and infinities as None."""
-    if isinstance(value, Mapping):
-        return {str(key): to_json_value(item) for key, item in value.items()}
-    if isinstance(value, list | tuple):
-        return [to_json_value(item) for item in value]
-    if isinstance(value, float):
-        return float(f"{value:.5g}") if math.isfinite(value) else None
-    return value if value is None or isinstance(value, bool | int | str) else str(value)
+    text = json.dumps(value, default=str)
+    return json.loads(text, parse_float=lambda each: float(f"{float(each):.5g}"), parse_constant=lambda each: None)
 
 
 def render_tables(experiment: Experiment, sections: Sequence[FigureSection]) -> str:

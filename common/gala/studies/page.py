@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Sequence
+from html import escape
 
 from gala.report.comparison import tabulate
 from gala.report.experiment import Experiment, ReportedRun
@@ -12,7 +13,7 @@ from gala.report.facts import get_duration
 from gala.report.page import render_document
 from gala.report.render import markup
 from gala.report.render.formats import format_compact, format_duration, format_score
-from gala.report.render.markup import escape, render_note
+from gala.report.render.markup import render_note
 from gala.report.render.section import FigureSection, Table
 from gala.studies.figures.convergence import get_final_return
 from gala.support.plural import format_plural

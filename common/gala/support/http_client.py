@@ -11,11 +11,15 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any, Final
 
+from gala.support.safe_json import json_object
+
 if TYPE_CHECKING:  # the command line runs without aiohttp
     import aiohttp
 
 CHUNK_BYTES: Final = 1 << 20
 MAX_ERROR_BYTES: Final = 500
+MAX_STATUS_BYTES: Final = 1 << 20
+"""Larger than any status in a ring of 1,024 learners. A longer response is not from a GALA worker."""
 
 
 class ResponseError(Exception):
@@ -77,3 +81,18 @@ def get_blocking(
         if response.length:  # bytes are still missing, for which http.client raises no error
             raise ResponseError(f"the connection broke after {size:,} bytes")
     return size
+
+
+def fetch_status(address: str, timeout_seconds: float = 2.0) -> dict[str, Any] | None:
+    """GET a worker's /status; None unless it responds with a JSON object in time. Raises: ConnectionRefusedError."""
+    # Unlike urllib, http.client ignores proxy environment variables, which must not apply to a run's own requests.
+    connection, body = http.client.HTTPConnection(address, timeout=timeout_seconds), bytearray()
+    try:
+        get_blocking(connection, "/status", body.extend, max_bytes=MAX_STATUS_BYTES)
+        return json_object(bytes(body))
+    except ConnectionRefusedError:
+        raise
+    except (OSError, http.client.HTTPException, ValueError, ResponseError):
+        return None
+    finally:
+        connection.close()

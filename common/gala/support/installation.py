@@ -76,12 +76,7 @@ def build_install_command(extra: str) -> str | None:
 
 
 def _find_distribution() -> metadata.Distribution | None:
-    for name in DISTRIBUTIONS:
-        try:
-            return metadata.distribution(name)
-        except metadata.PackageNotFoundError:
-            continue
-    return None
+    return next((found for name in DISTRIBUTIONS for found in metadata.distributions(name=name)), None)
 
 
 def _is_installed(module: str) -> bool:

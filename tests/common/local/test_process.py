@@ -16,9 +16,10 @@ from typing import Any
 import pytest
 
 from gala.local.process import WorkerProcess, kill_orphans
-from gala.local.status import StatusPoller, fetch_status
+from gala.local.status import StatusPoller
 from gala.plan import Address, plan
 from gala.processes.ports import PortReservation
+from gala.support.http_client import fetch_status
 from local_machine import alive
 from local_run import a_run
 from waiting import eventually

@@ -14,11 +14,11 @@ from pathlib import Path
 
 from gala import names
 from gala.formats import access, conventions, pod_status
-from gala.local.status import fetch_status
 from gala.plan import plan
 from gala.processes.ports import PortReservation
 from gala.spec import GalaRun
 from gala.support import atomic
+from gala.support.http_client import fetch_status
 from ports import hold_port
 
 OPERATOR_TOKEN = "of-the-operator"

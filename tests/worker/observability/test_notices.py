@@ -5,11 +5,11 @@ import logging
 import pytest
 
 from gala.formats import worker_status
-from gala.formats.notices import Kind
+from gala.formats.notices import Kind, read_events
 from gala_worker.checkpointing import checkpoint
 from gala_worker.environments import Episode
 from gala_worker.environments.vector import VectorSimulators
-from gala_worker.observability.metrics import read_notices
+from gala_worker.observability.metrics import read_records
 from gala_worker.system.notices import notify
 from worker_harness import STEPS_PER_UPDATE, WorkerHarness, over_after
 
@@ -59,7 +59,7 @@ def test_the_first_notice_of_a_kind_is_in_the_status_and_the_metrics(harness):
     assert harness.run(warn)
     status = harness.worker.learner.monitor.status()
     assert (status["notices"], status["noticeKinds"]) == (["update 1"], ["SlowLink"])
-    assert read_notices(harness.learner() / "metrics.jsonl") == [("SlowLink", "update 1")]
+    assert read_events(read_records(harness.learner() / "metrics.jsonl", "event")) == [("SlowLink", "update 1")]
     assert ["noticeKind" in event for event in harness.events() if event["event"] == "notice"] == [True]
 
 

@@ -5,7 +5,8 @@ import json
 from canned_server import redirect_away, serve
 from gala.plan import Address, plan
 from gala.spec import parse
-from gala_worker.storage.peers import MAX_STATUS_BYTES, read_statuses
+from gala.support.http_client import MAX_STATUS_BYTES
+from gala_worker.storage.peers import read_statuses
 
 
 def test_only_a_direct_and_bounded_answer_from_this_run_is_a_status():

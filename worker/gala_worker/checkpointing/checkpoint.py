@@ -15,13 +15,11 @@ from __future__ import annotations
 
 import errno
 import hashlib
-import io
 import json
 import logging
 import os
 import re
 import shutil
-import stat
 import struct
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -35,9 +33,11 @@ from torch import Tensor
 
 from gala import names
 from gala.errors import CheckpointError
+from gala.storage.format.layout import checkpoint_steps
 from gala.support import atomic
 from gala_worker.checkpointing.frozen_weights import Reference, Source
 from gala_worker.system import files
+from gala_worker.system.files import open_regular
 
 log = logging.getLogger(__name__)
 
@@ -134,7 +134,7 @@ def save(directory: Path, checkpoint: LearnerCheckpoint, keep: int = 2, frozen: 
     except OSError as error:
         shutil.rmtree(partial, ignore_errors=True)
         raise CheckpointError(f"cannot write the checkpoint {target}: {error.strerror or error}") from error
-    up_to_now = [path for path in list_checkpoints(directory) if _steps(path) <= checkpoint.global_steps]
+    up_to_now = [path for path in list_checkpoints(directory) if checkpoint_steps(path.name) <= checkpoint.global_steps]
     for path in up_to_now[max(keep, 1) :]:
         _remove(path)
     return target
@@ -166,12 +166,12 @@ def load(path: Path, schema_hash: str | None = None, built: Source = dict) -> Le
     tensors_file = path / names.CHECKPOINT_TENSORS_FILE
     record_file = path / names.CHECKPOINT_RECORD_FILE
     try:
-        with _open(record_file) as file:
+        with open_regular(record_file) as file:
             content = file.read(MAX_RECORD_BYTES + 1)
         if len(content) > MAX_RECORD_BYTES:
             raise CheckpointError(f"{record_file.name} exceeds the limit of {MAX_RECORD_BYTES:,} bytes")
         record = _parse_record(content, schema_hash)
-        with _open(tensors_file) as file:
+        with open_regular(tensors_file) as file:
             size = os.fstat(file.fileno()).st_size
             if size != record["tensors"]["size"]:
                 raise CheckpointError(f"has {size:,} of {record['tensors']['size']:,} bytes")
@@ -200,12 +200,7 @@ def list_checkpoints(directory: Path) -> list[Path]:
     except OSError:
         return []
     # "step-X" comes before "step-X.replaced": of the same step, the newer content first.
-    return sorted(found, key=lambda path: (_steps(path), path.suffix == ""), reverse=True)
-
-
-def _steps(path: Path) -> int:
-    """Return the step in the name of a checkpoint folder."""
-    return int(path.stem.rpartition("-")[2])
+    return sorted(found, key=lambda path: (checkpoint_steps(path.name), path.suffix == ""), reverse=True)
 
 
 def dumps(checkpoint: LearnerCheckpoint) -> bytes:
@@ -247,15 +242,6 @@ def loads(blob: bytes, schema_hash: str | None = None, *, max_bytes: int = MAX_S
         raise CheckpointError(f"refusing a state whose tensors cannot be read: {error}") from error
     except CheckpointError as error:
         raise CheckpointError(f"refusing a state: {error}") from error
-
-
-def _open(path: Path) -> io.BufferedReader:
-    """Open a regular file only: reading a pipe could block, and a device may never end."""
-    descriptor = os.open(path, os.O_RDONLY | getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_BINARY", 0))
-    if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-        os.close(descriptor)
-        raise CheckpointError(f"{path.name} is not a regular file")
-    return os.fdopen(descriptor, "rb")
 
 
 def _tensor_bytes(tensors: Mapping[str, Tensor]) -> bytes:

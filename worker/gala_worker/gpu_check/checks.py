@@ -13,6 +13,7 @@ import torch
 
 from gala import names
 from gala.api.training import train
+from gala.report.facts import compute_rate
 from gala.report.read import Run, read_run
 from gala.support.safe_json import mapping
 from gala_worker import players
@@ -141,7 +142,4 @@ def check_resume(before: Run, after: Run, learning: Finding) -> Finding:
 
 def _measure_speed(run: Run) -> float:
     """Return the ring's steps per second after each learner's first update, which includes cuDNN's autotuning."""
-    spans = [(learner.train[0], learner.last) for learner in run.learners if len(learner.train) > 1]
-    return math.fsum(
-        (last["steps"] - first["steps"]) / (last["wallSeconds"] - first["wallSeconds"]) for first, last in spans
-    )
+    return math.fsum(compute_rate(learner, "steps") for learner in run.learners if len(learner.train) > 1)

@@ -8,15 +8,15 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import os
-import stat
 from collections.abc import AsyncGenerator
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import Any, Final
 
 from gala import names
 from gala.formats import frozen_files, live_files
 from gala.formats.metric_records import find_end_of_lines
 from gala_worker.observability.downloads import list_event_files, read_chunks
+from gala_worker.system.files import open_regular
 
 _FIRST_LINE_BYTES: Final = 4096
 
@@ -33,7 +33,7 @@ class LiveFile:
         if not live_files.is_live_path(path):
             raise FileNotFoundError(path)
         self._path = path
-        self._file = _open_regular_file(frozen_files.locate(directory, path))
+        self._file = open_regular(frozen_files.locate(directory, path), os.O_NOFOLLOW)  # a link could lead outside
         try:
             status = os.fstat(self._file.fileno())
             self.num_bytes = find_end_of_lines(self._file, status.st_size) if self._has_lines else status.st_size
@@ -77,12 +77,3 @@ def list_files(directory: Path) -> list[dict[str, Any]]:
         with contextlib.suppress(OSError), contextlib.closing(LiveFile(directory, path)) as file:
             entries.append({live_files.PATH: path, live_files.BYTES: file.num_bytes, live_files.ID: file.id})
     return entries
-
-
-def _open_regular_file(path: Path) -> BinaryIO:
-    """Open neither a link, which could lead out of the folder, nor a pipe, which could block."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW)
-    if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-        os.close(descriptor)
-        raise FileNotFoundError(path)
-    return os.fdopen(descriptor, "rb")

@@ -29,7 +29,7 @@ import torch
 from gala import names
 from gala.formats import metric_records
 from gala.formats.complaints import CONTINUES
-from gala.formats.notices import EVENT_KIND, Kind, Notice, read_events
+from gala.formats.notices import EVENT_KIND, Kind, Notice
 from gala.support import safe_json
 from gala_worker.observability.prometheus import LatestValues
 from gala_worker.observability.tensorboard import EventFile
@@ -211,11 +211,6 @@ def read_records(path: Path, kind: str) -> Iterator[dict[str, Any]]:
     with contextlib.suppress(OSError), path.open("rb") as file:
         records = (safe_json.json_object(line) or {} for line in file if word in line)
         yield from (record for record in records if record.get("kind") == kind)
-
-
-def read_notices(path: Path) -> list[Notice]:
-    """Return the notices in a metrics.jsonl that still hold."""
-    return read_events(read_records(path, "event"))
 
 
 def to_json(value: Any) -> Any:

@@ -7,7 +7,6 @@ downloaded are not fetched again.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import logging
 import math
@@ -29,6 +28,7 @@ from gala.formats import frozen_files, live_files, model_card
 from gala.formats.model_card import hash_model
 from gala.plan import LearnerPlan, RunPlan
 from gala.support import http_client
+from gala.support.http_client import ResponseError
 from gala.support.safe_json import count, json_file, mapping
 from gala.support.tar import ArchiveError
 from gala_worker.checkpointing import best_model
@@ -40,7 +40,7 @@ log = logging.getLogger(__name__)
 
 MAX_FILE_BYTES: Final = 4 << 30
 MAX_LISTING_BYTES: Final = 1 << 20
-TRANSFER_SECONDS: Final = 900.0
+TIMEOUT: Final = aiohttp.ClientTimeout(total=900.0, connect=10.0, sock_connect=5.0, sock_read=20.0)
 """The timeout for one file."""
 MAX_TRANSFERS: Final = 8
 """The maximum number of learners to download from concurrently."""
@@ -63,10 +63,6 @@ class DownloadTimeouts:
     """Ranks that are left out after one attempt, unless no other rank has a model."""
 
 
-class _DownloadError(Exception):
-    """A learner has not finished yet, or sent an invalid response."""
-
-
 async def download_all(
     plan: RunPlan,
     run_dir: Path,
@@ -86,8 +82,7 @@ async def download_all(
     deadline = time.monotonic() + timeouts.total_seconds
     # No DNS cache: a replaced pod has a new address.
     connector = aiohttp.TCPConnector(use_dns_cache=False, limit=MAX_TRANSFERS)
-    timeout = aiohttp.ClientTimeout(total=TRANSFER_SECONDS, connect=10.0, sock_connect=5.0, sock_read=20.0)
-    async with aiohttp.ClientSession(connector=connector, timeout=timeout) as session:
+    async with aiohttp.ClientSession(connector=connector, timeout=TIMEOUT) as session:
         downloader = _Downloader(session, access, run_dir, timeouts, progress, plan)
         while True:
             await asyncio.gather(*(downloader.download_learner(learner) for learner in plan.learners))
@@ -108,17 +103,16 @@ async def copy_result(address: str, run_dir: Path, *, timeouts: DownloadTimeouts
         RunError: there is no complete archive within `timeouts.learner_seconds`.
     """
     deadline = time.monotonic() + timeouts.learner_seconds
-    timeout = aiohttp.ClientTimeout(total=TRANSFER_SECONDS, connect=10.0, sock_connect=5.0, sock_read=20.0)
     while True:
         try:
             with tempfile.TemporaryFile(dir=run_dir) as file:
-                async with aiohttp.ClientSession(timeout=timeout) as session:
+                async with aiohttp.ClientSession(timeout=TIMEOUT) as session:
                     await _get(
                         session, access, f"{address}/archive", file.write, archive.MAX_BYTES, "its archive is too large"
                     )
                 file.seek(0)
                 archive.extract(file, run_dir)
-        except (aiohttp.ClientError, OSError, ValueError, ArchiveError, _DownloadError) as error:
+        except (aiohttp.ClientError, OSError, ValueError, ArchiveError, ResponseError) as error:
             if time.monotonic() >= deadline:
                 raise RunError(f"cannot copy the result from {address}: {error or type(error).__name__}") from error
             await asyncio.sleep(timeouts.first_retry_seconds)
@@ -149,7 +143,7 @@ class _Downloader:
             try:
                 async with self.transfers:
                     await self._fetch(learner)
-            except (aiohttp.ClientError, ConnectionError, TimeoutError, ValueError, _DownloadError) as error:
+            except (aiohttp.ClientError, ConnectionError, TimeoutError, ValueError, ResponseError) as error:
                 reason = str(error) or type(error).__name__
             else:
                 self.left_out.pop(rank, None)
@@ -188,7 +182,7 @@ class _Downloader:
         try:
             announced = await self._listing(base)
             await self._file(f"{base}/{BEST}", self._directory(learner.rank) / BEST, announced[BEST])
-        except (aiohttp.ClientError, OSError, LookupError, ValueError, _DownloadError) as error:
+        except (aiohttp.ClientError, OSError, LookupError, ValueError, ResponseError) as error:
             log.warning("cannot download the best intermediate model from rank %d: %s", learner.rank, error)
 
     def _is_dispensable(self, rank: int) -> bool:
@@ -213,7 +207,7 @@ class _Downloader:
         base = f"{learner.address.http}/files"
         announced = await self._listing(base)
         if MODEL not in announced and learner.rank in self.plan.stateful_ranks:
-            raise _DownloadError("it serves no final model")
+            raise ResponseError("it serves no final model")
         for name in filter(frozen_files.is_frozen, announced):
             async with self.frozen_lock:
                 await self._file(f"{base}/{name}", self.run_dir / name, announced[name])
@@ -228,7 +222,7 @@ class _Downloader:
         try:
             for name in sorted(filter(live_files.is_event_file, announced))[-live_files.MAX_EVENT_FILES :]:
                 await self._file(f"{base}/{name}", self._directory(learner.rank) / name, announced[name])
-        except (aiohttp.ClientError, OSError, ValueError, _DownloadError) as error:  # the run does not need them
+        except (aiohttp.ClientError, OSError, ValueError, ResponseError) as error:  # the run does not need them
             log.warning("cannot download the TensorBoard events of rank %d: %s", learner.rank, error)
 
     @property
@@ -244,9 +238,9 @@ class _Downloader:
         try:
             entries = json.loads(content)
         except RecursionError as error:
-            raise _DownloadError("its list of files is nested too deeply") from error
+            raise ResponseError("its list of files is nested too deeply") from error
         if not isinstance(entries, list):
-            raise _DownloadError("its list of files is not a JSON list")
+            raise ResponseError("its list of files is not a JSON list")
         # Accept known names only, so that an untrusted name never becomes a path.
         return {
             name: entry
@@ -265,11 +259,10 @@ class _Downloader:
                 await _get(self.session, self.access, url, file.write, size, f"{target.name} is longer than announced")
                 received = file.tell()
             if not await asyncio.to_thread(_matches, partial, announced):
-                raise _DownloadError(f"size or checksum mismatch in {target.name}: {received:,} of {size:,} bytes")
+                raise ResponseError(f"size or checksum mismatch in {target.name}: {received:,} of {size:,} bytes")
             partial.replace(target)
         finally:
-            with contextlib.suppress(FileNotFoundError):
-                partial.unlink()
+            partial.unlink(missing_ok=True)
 
 
 async def _get(
@@ -288,9 +281,9 @@ async def _get(
     try:
         await http_client.get(session, f"{scheme}://{url}", write, max_bytes=max_bytes, **options)
     except http_client.StatusError as error:
-        raise _DownloadError(UNFINISHED if error.status == 409 else str(error)) from error
+        raise ResponseError(UNFINISHED if error.status == 409 else str(error)) from error
     except http_client.TooLargeError as error:
-        raise _DownloadError(too_large) from error
+        raise ResponseError(too_large) from error
 
 
 def _is_known_name(name: object) -> bool:

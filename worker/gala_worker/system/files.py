@@ -1,11 +1,13 @@
-"""Checks of output paths and tensors, and preparation of tensors for safetensors."""
+"""Checks of paths and tensors, and preparation of tensors for safetensors."""
 
 from __future__ import annotations
 
 import os
+import stat
 import tempfile
 from collections.abc import Collection, Mapping
 from pathlib import Path
+from typing import BinaryIO
 
 import torch
 from torch import Tensor
@@ -43,6 +45,15 @@ def check_file(path: Path, named: str, suffixes: Collection[str]) -> None:
         raise UsageError(f"{named}: is a folder; name a file in it")
     if not os.access(path if path.exists() else path.parent, os.W_OK):
         raise UsageError(f"{named}: permission denied; choose a writable location")
+
+
+def open_regular(path: Path, flags: int = 0) -> BinaryIO:
+    """Open a regular file only: reading a pipe could block, and a device may never end. Raises: OSError."""
+    descriptor = os.open(path, os.O_RDONLY | getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_BINARY", 0) | flags)
+    if not stat.S_ISREG(os.fstat(descriptor).st_mode):
+        os.close(descriptor)
+        raise OSError(f"{path.name} is not a regular file")
+    return os.fdopen(descriptor, "rb")
 
 
 def find_non_finite(tensors: Mapping[str, Tensor]) -> str | None:

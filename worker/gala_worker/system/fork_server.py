@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from gala.processes.guard import exit_with_parent
+from gala.processes.guarded import set_variables
 
 MAX_REQUEST_BYTES: Final = 65_536
 
@@ -89,10 +90,6 @@ def _become_worker(request: dict[str, Any], log: int, reply: int) -> None:
     os.close(nothing)
     os.close(log)
     os.chdir(request["cwd"] or os.curdir)
-    for name, value in request["variables"].items():
-        if value is None:
-            del os.environ[name]
-        else:
-            os.environ[name] = value
+    set_variables(request["variables"])
     np.random.seed()
     torch.default_generator.seed()

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-import html
 from collections.abc import Iterable, Sequence
+from html import escape
 
 from gala.report.render.canvas import Plot
-
-
-def escape(value: str) -> str:
-    """Escape plain text for use in elements and attributes."""
-    return html.escape(value, quote=True)
 
 
 def render_figure(plot: Plot) -> str:

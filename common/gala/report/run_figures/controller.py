@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from html import escape
 
 from gala.formats import comparison
 from gala.formats.worker_status import INFO, SUCCESS_RATE
@@ -10,7 +11,7 @@ from gala.report.facts import get_comparison, get_final_evaluation
 from gala.report.read import Record, Run, get_number
 from gala.report.render.canvas import DOTTED, MUTED, Canvas, Plot, get_colour, get_swatch_class
 from gala.report.render.formats import format_count, format_percent, format_score
-from gala.report.render.markup import escape, render_figure, render_table
+from gala.report.render.markup import render_figure, render_table
 from gala.report.verdict import Verdict
 from gala.support.safe_json import array, mapping, number, text
 

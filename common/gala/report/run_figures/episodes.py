@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
+from html import escape
 from typing import Any, Final
 
 import numpy as np
@@ -13,7 +14,7 @@ from gala.report.facts import get_final_card
 from gala.report.read import Record, Run, get_integer, get_number, get_numbers
 from gala.report.render.canvas import BAD, Canvas, get_colour
 from gala.report.render.formats import format_compact, format_score
-from gala.report.render.markup import escape, render_details, render_legend, render_note
+from gala.report.render.markup import render_details, render_legend, render_note
 from gala.report.series import Curve
 from gala.support.safe_json import array, items, mapping, text
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from html import escape
 from statistics import mean, stdev
 from typing import Any, Final
 
@@ -33,7 +34,7 @@ from gala.report.render.formats import (
     format_size,
     format_timestamp,
 )
-from gala.report.render.markup import escape, render_details, render_note, render_table
+from gala.report.render.markup import render_details, render_note, render_table
 from gala.report.run_figures import ring
 from gala.spec.credentials import HIDDEN, hide_credentials
 from gala.support.safe_json import mapping, text

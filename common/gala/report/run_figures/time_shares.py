@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from html import escape
 from typing import Final
 
 from gala.display.bottleneck import find_bottleneck
@@ -10,7 +11,7 @@ from gala.formats.worker_status import TimeShares
 from gala.report.facts import average_usage
 from gala.report.read import Run
 from gala.report.render.formats import format_percent
-from gala.report.render.markup import escape, render_note, render_swatch
+from gala.report.render.markup import render_note, render_swatch
 
 _NOTE: Final = (
     "Shares of the learner thread's wall time, as means over the run. Gossip includes waiting for other ranks; other "

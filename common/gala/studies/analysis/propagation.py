@@ -57,17 +57,10 @@ class UpdateWeights:
     """Sum over dropped columns of the largest difference between two weights times the update's norm."""
 
 
-@dataclass(frozen=True, slots=True)
-class UnknownWeights:
-    """The reason why the weights at a version cannot be computed."""
-
-    reason: str
-
-
 def propagate(
     traces: Mapping[int, tuple[ProcessTrace, ...]], versions: Collection[int]
-) -> Iterator[tuple[int, UpdateWeights | UnknownWeights]]:
-    """Yield the weights at each of `versions` for which every learner has a snapshot.
+) -> Iterator[tuple[int, UpdateWeights | str]]:
+    """Yield the weights at each of `versions` for which every learner has a snapshot, or why they are unknown.
 
     Each learner is taken at its own such version. Results come in replay order, which need not be ascending.
 
@@ -210,7 +203,7 @@ class _Replay:
         ):
             self._reference = (self._table.new_row(), self._seed)
 
-    def run(self) -> Iterator[tuple[int, UpdateWeights | UnknownWeights]]:
+    def run(self) -> Iterator[tuple[int, UpdateWeights | str]]:
         limit = 0
         while left := [learner for learner in self._learners.values() if learner.next_version is not None]:
             moved = False
@@ -299,11 +292,11 @@ class _Replay:
                 self._reference = (self._table.new_row(like=learner.row), snapshot)
         return version if wanted else None
 
-    def _collect(self, version: int) -> UpdateWeights | UnknownWeights:
+    def _collect(self, version: int) -> UpdateWeights | str:
         rows = []
         for _, row in sorted(self._pending.pop(version).items(), key=lambda item: item[0]):
             if isinstance(row, str):
-                return UnknownWeights(row)
+                return row
             rows.append(row)
         table = self._table
         columns = slice(table.count)

@@ -43,7 +43,7 @@ from gala import topology
 from gala.report.disagreement_bound import GossipGraph as GossipGraph
 from gala.report.disagreement_bound import read_graph as read_graph
 from gala.report.read import Run, get_integer
-from gala.studies.analysis.propagation import UnknownWeights, UpdateWeights, propagate
+from gala.studies.analysis.propagation import UpdateWeights, propagate
 from gala.studies.analysis.traces import Array, ProcessTrace, index_snapshots, read_traces
 
 ROUNDING = 2.0**-20
@@ -143,8 +143,8 @@ def _compute_delay_bounds(
     places = {version: i for i, version in enumerate(versions)}
     unknown: dict[int, str] = {}
     for version, weights in propagate(traces, versions):
-        if isinstance(weights, UnknownWeights):
-            unknown[version] = weights.reason
+        if isinstance(weights, str):
+            unknown[version] = weights
         else:
             bound[places[version]] = compute_delay_bound(weights)
     unknown |= dict.fromkeys((v for v in versions if v not in unknown and math.isnan(bound[places[v]])), "")

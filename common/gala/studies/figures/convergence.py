@@ -10,11 +10,11 @@ from typing import Any
 
 from gala.report.experiment import ConvergenceThreshold, Experiment, ReportedRun
 from gala.report.render.canvas import Canvas, get_colour, get_line_style
-from gala.report.render.formats import DASH, THIN, format_threshold
+from gala.report.render.formats import THIN, format_threshold
 from gala.report.render.section import FigureSection, Table, slugify
 from gala.report.series import build_mean_return
 from gala.studies.analysis.statistics import Estimate, estimate_proportion
-from gala.studies.figures.lines import Line, build_legend, describe_seeds_per, group_lines, list_points
+from gala.studies.figures.lines import Line, build_legend, describe_seeds_per, group_lines, list_points, tabulate
 from gala.studies.figures.score_plots import get_final_score
 from gala.support.plural import format_plural
 
@@ -148,16 +148,11 @@ def _build_numbers(
 
 
 def _build_table(drawn: Sequence[tuple[Line, list[_ConvergencePoint]]], places: Sequence[int]) -> Table:
-    rows = []
-    for line, points in drawn:
-        by_place = {point.simulators: point for point in points}
-        rows.append((line.label, *(_format_cell(by_place.get(place)) for place in places)))
+    rows = (tabulate(line, {it.simulators: _format_cell(it) for it in points}, places) for line, points in drawn)
     head = ("Convergent runs", *(f"{place} simulators" for place in places))
     return Table(head, tuple(rows), "Convergent runs out of ended runs, with the 95 % Wilson interval.")
 
 
-def _format_cell(point: _ConvergencePoint | None) -> str:
-    if point is None:
-        return DASH
+def _format_cell(point: _ConvergencePoint) -> str:
     share = point.share
     return f"{point.converged} of {point.runs} ({100 * share.low:.0f}–{100 * share.high:.0f}{THIN}%)"

@@ -19,8 +19,14 @@ from gala.report.render.section import FigureSection, Table, slugify
 from gala.report.run_figures.plots import set_log_axis
 from gala.report.series import Array, Curve
 from gala.studies.analysis.radius import EpsilonBall, compute_epsilon_ball
-from gala.studies.analysis.traces import TraceError
-from gala.studies.figures.lines import Line, describe_omitted, describe_seeds_per, group_lines, is_one_to_one
+from gala.studies.figures.lines import (
+    Line,
+    describe_omitted,
+    describe_seeds_per,
+    group_lines,
+    is_one_to_one,
+    measure_runs,
+)
 
 TITLE = "‖X − x̄‖, logarithmic: {}"
 
@@ -47,18 +53,8 @@ def draw_sections(experiment: Experiment) -> Iterator[FigureSection]:
 
 
 def _compute_balls(line: Line) -> _LineBalls:
-    balls, problems = [], []
-    for entry in line.entries:
-        if entry.run is None or not entry.run.gossips:
-            continue
-        try:
-            ball = compute_epsilon_ball(entry.run)
-        except TraceError as error:
-            problems.append(f"{entry.name}: {error}")
-            continue
-        if ball is not None and len(ball.versions):
-            balls.append((entry, ball))
-    return _LineBalls(line, tuple(balls), tuple(problems))
+    balls, problems = measure_runs(line, lambda run: compute_epsilon_ball(run) if run.gossips else None)
+    return _LineBalls(line, tuple((entry, ball) for entry, ball in balls if len(ball.versions)), tuple(problems))
 
 
 def _get_other_levels(experiment: Experiment, entry: ReportedRun) -> tuple[str, ...]:

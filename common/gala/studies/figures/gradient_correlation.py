@@ -13,15 +13,14 @@ from matplotlib.axes import Axes
 from matplotlib.patches import Rectangle
 
 from gala.algorithms import ALGORITHMS, UNKNOWN
-from gala.report.experiment import Experiment, ReportedRun
+from gala.report.experiment import Experiment
 from gala.report.render.canvas import BAD, INK, MUTED, SERIES, Canvas
 from gala.report.render.formats import DASH, format_interval
 from gala.report.render.section import FigureSection, Table, slugify
 from gala.studies.analysis import statistics
 from gala.studies.analysis.correlation import Correlation, average_correlations, compute_correlation
 from gala.studies.analysis.statistics import Estimate
-from gala.studies.analysis.traces import TraceError
-from gala.studies.figures.lines import Line, describe_omitted, describe_seeds_per, group_lines
+from gala.studies.figures.lines import Line, describe_omitted, describe_seeds_per, group_lines, measure_runs
 from gala.support.plural import format_plural
 
 TITLE = "Correlation of gradients, {}"
@@ -61,15 +60,8 @@ def draw_sections(experiment: Experiment) -> Iterator[FigureSection]:
         drawn: list[_LineCorrelation] = []
         problems: list[str] = []
         for line in group_lines(experiment, experiment.get_entries(environment)):
-            found: list[tuple[ReportedRun, Correlation]] = []
-            for entry in line.entries:
-                try:
-                    one = compute_correlation(entry.run) if entry.run is not None else None
-                except TraceError as error:
-                    problems.append(f"{entry.name}: {error}")
-                    continue
-                if one is not None:
-                    found.append((entry, one))
+            found, damaged = measure_runs(line, compute_correlation)
+            problems += damaged
             if found:
                 ranks, _ = Counter(one.ranks for _, one in found).most_common(1)[0]
                 found = [(entry, one) for entry, one in found if one.ranks == ranks]

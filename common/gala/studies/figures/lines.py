@@ -9,14 +9,19 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from operator import attrgetter
 from typing import Any, TypeVar
 
 from gala.report.experiment import Experiment, ReportedRun
+from gala.report.read import Run
 from gala.report.render.canvas import get_swatch_class
+from gala.report.render.formats import DASH
+from gala.studies.analysis.traces import TraceError
 from gala.support.plural import format_plural
 
 _Point = TypeVar("_Point")
 Attribute = Callable[[ReportedRun], Hashable]
+_SEED, _ENVIRONMENT = attrgetter("seed"), attrgetter("environment")
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +52,7 @@ def group_lines(experiment: Experiment, entries: Sequence[ReportedRun], x: Attri
         x: the run attribute on the x axis, if there is one.
     """
     everything = experiment.entries
-    shown: tuple[Attribute, ...] = (_seed, _environment) if x is None else (_seed, _environment, x)
+    shown: tuple[Attribute, ...] = (_SEED, _ENVIRONMENT) if x is None else (_SEED, _ENVIRONMENT, x)
     factors = _find_splitting_factors(everything, shown)
     by_algorithm = [factor for factor in factors if _names_algorithms(everything, factor)]
     others = [factor for factor in factors if factor not in by_algorithm]
@@ -97,6 +102,25 @@ def list_points(
         {"label": line.label, "algorithm": line.algorithm, "points": list(map(numbers, points))}
         for line, points in drawn
     ]
+
+
+def tabulate(line: Line, cells: Mapping[int, str], places: Iterable[int]) -> tuple[str, ...]:
+    """Return a line's row in a table with a column for each place on the x axis."""
+    return line.label, *(cells.get(place, DASH) for place in places)
+
+
+def measure_runs(
+    line: Line, measure: Callable[[Run], _Point | None]
+) -> tuple[list[tuple[ReportedRun, _Point]], list[str]]:
+    """Return the runs for which `measure` has a result, and the errors of those whose traces are damaged."""
+    found, problems = [], []
+    for entry in line.entries:
+        try:
+            if entry.run is not None and (result := measure(entry.run)) is not None:
+                found.append((entry, result))
+        except TraceError as error:
+            problems.append(f"{entry.name}: {error}")
+    return found, problems
 
 
 def describe_seeds_per(what: str, counts: Collection[int]) -> str:
@@ -189,7 +213,7 @@ def _determines(entries: Sequence[ReportedRun], factor: str, attribute: Attribut
     """
     groups: defaultdict[tuple[Hashable, ...], set[tuple[Hashable, Hashable]]] = defaultdict(set)
     for entry in entries:
-        environment = None if attribute is _environment else entry.environment
+        environment = None if attribute is _ENVIRONMENT else entry.environment
         alike = (entry.algorithm, environment, *(entry.factors.get(other) for other in others))
         groups[alike].add((entry.factors.get(factor), attribute(entry)))
     return all(map(is_one_to_one, groups.values())) and any(len(pairs) > 1 for pairs in groups.values())
@@ -199,11 +223,3 @@ def is_one_to_one(pairs: Iterable[tuple[Hashable, Hashable]]) -> bool:
     """Return whether the pairs form a one-to-one mapping."""
     different = set(pairs)
     return len({a for a, _ in different}) == len(different) == len({b for _, b in different})
-
-
-def _seed(entry: ReportedRun) -> Hashable:
-    return entry.seed
-
-
-def _environment(entry: ReportedRun) -> Hashable:
-    return entry.environment

@@ -19,10 +19,10 @@ from gala.report.experiment import Experiment, ReportedRun
 from gala.report.metrics import RETURN
 from gala.report.read import LearnerRecords
 from gala.report.render.canvas import DOTTED, Canvas, get_colour, get_line_style
-from gala.report.render.formats import DASH, format_compact, format_threshold
+from gala.report.render.formats import format_compact, format_threshold
 from gala.report.render.section import FigureSection, Table, slugify
 from gala.report.series import EMPTY, Curve, build_curve
-from gala.studies.figures.lines import Line, build_legend, describe_seeds_per, group_lines, list_points
+from gala.studies.figures.lines import Line, build_legend, describe_seeds_per, group_lines, list_points, tabulate
 from gala.studies.figures.throughput import count_acting_ranks
 from gala.support.plural import format_plural
 
@@ -165,18 +165,13 @@ def _build_numbers(environment: str, threshold: float, drawn: _LinePoints) -> di
 
 
 def _build_table(drawn: _LinePoints, places: Sequence[int]) -> Table:
-    rows = []
-    for line, points in drawn:
-        by_place = {point.learners: point for point in points}
-        rows.append((line.label, *(_format_cell(by_place.get(place)) for place in places)))
+    rows = (tabulate(line, {it.learners: _format_cell(it) for it in points}, places) for line, points in drawn)
     head = ("Steps per learner", *(format_plural(place, "learner") for place in places))
     note = "Median over seeds (lowest to highest). The return is the centred mean of the run's 100 training episodes."
     return Table(head, tuple(rows), note)
 
 
-def _format_cell(point: _ScalingPoint | None) -> str:
-    if point is None:
-        return DASH
+def _format_cell(point: _ScalingPoint) -> str:
     reached, median = point.reached, format_compact(point.median)
     if len(reached) < len(point.steps):
         return f"{median} ({len(reached)} of {len(point.steps)} reached it)"

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from functools import cache
-from pathlib import Path
+
+from gala.support import cgroups
 
 
 def has_feature(*features: str) -> bool:
@@ -13,7 +14,4 @@ def has_feature(*features: str) -> bool:
 
 @cache
 def _cpuinfo_words() -> frozenset[str]:
-    try:
-        return frozenset(Path("/proc/cpuinfo").read_text(encoding="utf-8").split())
-    except OSError:
-        return frozenset()
+    return frozenset(cgroups.read(cgroups.PROC / "cpuinfo").split())

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from gala import names
 from gala.formats.worker_status import REPEATED_STEPS, STEPS
 from gala.run_folder.rundir import read_last_records, read_last_train_record
+from gala.support import cgroups
 from gala.support.safe_json import count
 
 FILE: Final = ".steps-made"
@@ -22,9 +23,7 @@ _BOOT: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 def _identify_boot() -> str:
-    with suppress(OSError):
-        return _BOOT.read_text().strip()
-    return "unknown"
+    return cgroups.read(_BOOT).strip() or "unknown"
 
 
 class Made(NamedTuple):
