@@ -14,7 +14,7 @@ import io
 import tarfile
 import zlib
 from datetime import datetime
-from typing import IO, Final
+from typing import Any, Final
 
 import aiohttp
 
@@ -99,18 +99,14 @@ async def _download(url: str, token: str) -> bytes:
 
 def _hash_model(data: bytes) -> str | None:
     """Return the SHA-256 of the final model in a compressed tar; None if it has none. Raises: ArchiveError."""
-    digest = None
+    digests: dict[str, str] = {}
 
-    def visit(member: tarfile.TarInfo, content: IO[bytes]) -> None:
-        nonlocal digest
-        if member.name == f"{names.FINAL_DIRECTORY}/{names.MODEL_FILE}":
-            digest = hashlib.sha256()
-            while chunk := content.read(min(tar.CHUNK_BYTES, member.size - content.tell())):
-                digest.update(chunk)
+    def visit(member: tarfile.TarInfo, content: Any) -> None:
+        digests[member.name] = hashlib.file_digest(content, "sha256").hexdigest()
 
     with gzip.GzipFile(fileobj=io.BytesIO(data)) as file:
         tar.read_files(file, visit, max_bytes=MAX_TAR_BYTES, max_files=MAX_FILES)
-    return None if digest is None else digest.hexdigest()
+    return digests.get(f"{names.FINAL_DIRECTORY}/{names.MODEL_FILE}")
 
 
 def _build_secret(run: RunObject, name: str, part: bytes) -> Manifest:

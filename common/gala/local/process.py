@@ -65,12 +65,11 @@ class WorkerProcess(GuardedProcess):
             return ""
 
 
-def kill_orphans(pids: Sequence[int], marker: Mapping[str, str], grace_seconds: float) -> list[int]:
+def kill_orphans(pids: Sequence[int], marker: Mapping[str, str], grace_seconds: float) -> None:
     """Make sure that no process in `pids` is still running as a worker of a killed launcher.
 
     Such a worker received SIGTERM when its launcher died, so it gets `grace_seconds` to write a checkpoint, unless it
-    is stopped by a signal. Pids are reused, so a process counts only if its environment contains `marker`. Returns the
-    pids that had to be killed, after they have exited.
+    is stopped by a signal. Pids are reused, so a process counts only if its environment contains `marker`.
     """
     import psutil
 
@@ -82,7 +81,7 @@ def kill_orphans(pids: Sequence[int], marker: Mapping[str, str], grace_seconds: 
                 time.sleep(POLL_SECONDS)
         return True
 
-    killed, deadline = [], time.monotonic() + grace_seconds
+    deadline = time.monotonic() + grace_seconds
     for pid in pids:
         with contextlib.suppress(psutil.Error, OSError):
             process = psutil.Process(pid)
@@ -90,8 +89,6 @@ def kill_orphans(pids: Sequence[int], marker: Mapping[str, str], grace_seconds: 
             if marker.items() <= process.environ().items() and (is_stopped or not wait_for_exit(process, deadline)):
                 kill_group(pid)
                 wait_for_exit(process, time.monotonic() + 10.0)
-                killed.append(pid)
-    return killed
 
 
 def choose_directory(environment: Mapping[str, str], fallback: Path) -> Path | str | None:

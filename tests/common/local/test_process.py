@@ -120,7 +120,7 @@ class TestProcesses:
             while not (ours.last_line() and theirs.last_line()):
                 assert (ours.exit_code(), theirs.exit_code()) == (None, None)
             gone = 2**22 + 1  # above the kernel's largest pid
-            assert kill_orphans([ours.pid, theirs.pid, gone], {"GALA_OUTPUT_DIR": "/runs/ours"}, 0.1) == [ours.pid]
+            kill_orphans([ours.pid, theirs.pid, gone], {"GALA_OUTPUT_DIR": "/runs/ours"}, 0.1)
             assert ours.wait() == -9
             assert theirs.exit_code() is None
         finally:
@@ -132,7 +132,7 @@ class TestProcesses:
         code = "import time; print('saving', flush=True); time.sleep(0.5); print('saved')"
         ours = self.run(tmp_path, code, GALA_OUTPUT_DIR="/runs/ours")
         eventually(ours.last_line)
-        assert kill_orphans([ours.pid], {"GALA_OUTPUT_DIR": "/runs/ours"}, 600.0) == []
+        kill_orphans([ours.pid], {"GALA_OUTPUT_DIR": "/runs/ours"}, 600.0)
         assert (ours.last_line(), ours.wait()) == ("saved", 0)
 
 

@@ -87,7 +87,7 @@ def test_an_invalid_pid_is_ignored(tmp_path: Path, pid: str) -> None:
     record = directory.read_record()
     assert record is not None
     assert record.worker_pids == [4]
-    assert kill_orphans(record.worker_pids, {"GALA_OUTPUT_DIR": "/runs/ours"}, 0.0) == []
+    kill_orphans(record.worker_pids, {"GALA_OUTPUT_DIR": "/runs/ours"}, 0.0)
 
 
 @pytest.mark.parametrize(

@@ -55,13 +55,14 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m gala_worker.evaluate", description="Evaluate a run's model and print its scores."
     )
+    positive, seed = functools.partial(_parse_int, 1, sys.maxsize), functools.partial(_parse_int, 0, names.MAX_SEED)
     parser.add_argument("run", metavar="RUN", type=Path, help="a run's folder, or its name below runs/")
-    parser.add_argument("--episodes", type=_parse_positive, metavar="N", help="episodes to run (default: the run's)")
+    parser.add_argument("--episodes", type=positive, metavar="N", help="episodes to run (default: the run's)")
     parser.add_argument("--best", action="store_true", help="evaluate the best intermediate model, not the last one")
     parser.add_argument("--trained", action="store_true", help="use the trained correction in any case")
     parser.add_argument("--sampled", action="store_true", help="sample actions from the policy (default: greedy)")
     seeds = parser.add_mutually_exclusive_group()
-    seeds.add_argument("--seed", type=_parse_seed, metavar="N", help="seed of the episodes (default: a new one)")
+    seeds.add_argument("--seed", type=seed, metavar="N", help="seed of the episodes (default: a new one)")
     seeds.add_argument("--replay", action="store_true", help="use the seed of the final evaluation")
     parser.add_argument("--set", action="append", default=[], metavar="PATH=VALUE", help="change kwargs or limits")
     parser.add_argument("--fail-if-worse", action="store_true", help="exit with 1 where failIfWorse fails a run")
@@ -70,15 +71,7 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _parse_positive(text: str) -> int:
-    return _parse_int(text, 1, sys.maxsize)
-
-
-def _parse_seed(text: str) -> int:
-    return _parse_int(text, 0, names.MAX_SEED)
-
-
-def _parse_int(text: str, low: int, high: int) -> int:
+def _parse_int(low: int, high: int, text: str) -> int:
     with contextlib.suppress(ValueError):
         if low <= (number := int(text)) <= high:
             return number

@@ -78,8 +78,6 @@ def _render_legend(entries: tuple[tuple[str, str], ...], y: float) -> tuple[str,
 
 
 _SWATCH_STYLES: Final = {
-    "thick": ("--ink", 'stroke-width="3"'),
-    "thin": ("--muted", 'stroke-width="1.2"'),
     "bound": ("--bad", 'stroke-width="1.8" stroke-dasharray="5 3"'),
     "dotted": ("--ink", 'stroke-width="1.8" stroke-dasharray="1.5 2.5"'),
 }

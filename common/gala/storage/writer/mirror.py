@@ -74,7 +74,6 @@ class Mirror:
         prefix: str = "",
         keep: int,
         buffer_steps: float = math.inf,
-        include: Callable[[str], bool] | None = None,
         intervals: MirrorIntervals | None = None,
         report: Callable[[str], object] = log.warning,
     ) -> None:
@@ -83,7 +82,6 @@ class Mirror:
         Args:
             keep: `spec.checkpoint.keep`.
             buffer_steps: the capacity of each learner's replay buffer.
-            include: selects files by their paths relative to `folder`.
             report: receives warnings, on the mirror's thread.
         """
         self.keep, self.buffer_steps = keep, buffer_steps
@@ -92,7 +90,6 @@ class Mirror:
         self._folder = folder
         self._prefix = f"{prefix.strip('/')}/".lstrip("/")
         self._run_dir = folder.parent if self._prefix else folder
-        self._include = include or (lambda _: True)
         self._intervals = intervals or MirrorIntervals()
         self._status = StorageStatus(healthy=True)
         self._thread = threading.Thread(target=self._work, name="storage-mirror", daemon=True)
@@ -248,12 +245,12 @@ class Mirror:
             for name in files:
                 file = Path(parent, name)
                 relative = file.relative_to(self._folder).as_posix()
-                if layout.is_run_file(relative) and self._include(relative):
+                if layout.is_run_file(relative):
                     with contextlib.suppress(FileNotFoundError):
                         if stat.S_ISREG((status := file.stat()).st_mode):
                             found[self._prefix + relative] = _Version.of(status)
         # Last, so that every checkpoint that was found has its weights.
-        frozen = filter(self._include, frozen_files.list_paths(self._run_dir))
+        frozen = frozen_files.list_paths(self._run_dir)
         return found | {path: _Version.of((self._run_dir / path).stat()) for path in frozen}
 
     def _count_pending(self, local: dict[str, _Version]) -> None:
