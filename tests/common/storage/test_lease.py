@@ -130,13 +130,14 @@ def test_an_idle_writer_notices_a_takeover(uri):
 
 
 def test_a_clock_that_is_ahead_does_not_expire_a_lease(uri, monkeypatch):
-    waits = []
+    def stop(message):
+        raise TimeoutError(message)
+
     with take_lease(uri, times=NEVER_RENEWED):
         tomorrow = time.time() + 86_400
         monkeypatch.setattr(time, "time", lambda: tomorrow)
-        with pytest.raises(storage.StorageError, match="stopped while waiting"):
-            take_lease(uri, "second", report=waits.append, should_stop=lambda: True)
-    assert len(waits) == 1
+        with pytest.raises(TimeoutError, match="has had another writer; waiting up to"):
+            take_lease(uri, "second", report=stop)
 
 
 @pytest.mark.parametrize("fields", [{"seed": 7}, {"environment": {"id": "Acrobot-v1"}}, {"algorithm": "GALA-PPO"}])

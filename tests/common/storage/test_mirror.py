@@ -208,7 +208,9 @@ def test_without_deletions_everything_is_stored_and_the_next_writer_need_not_wai
     assert sum("checkpoints" in path for path in denied) == len(warnings) == 1
     assert "cannot be deleted" in warnings[0]
     assert (stored_steps(lease.store), lease.store.read("final/card.json")) == ([3, 2, 1], b"3")
-    take_lease(bucket_uri, "second", should_stop=lambda: True).release()
+    notes = []
+    take_lease(bucket_uri, "second", report=notes.append).release()
+    assert not any("waiting" in note for note in notes)
 
 
 def test_a_damaged_checkpoint_gives_way_to_an_older_one_and_never_replaces_a_local_one(lease, uri, folder, tmp_path):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable
-from pathlib import Path
 from typing import Any
 
 import aiohttp
@@ -38,7 +37,6 @@ class Worker:
             status=lambda: self.status,
             exposition=lambda: self.exposition,
             heartbeat=self.heartbeat,
-            learner_dir=Path("absent"),
             access=IN_POD,
         )
 

@@ -46,7 +46,6 @@ class Learner:
             status=lambda: {"state": self.state},
             exposition=bytes,
             heartbeat=LearnerHeartbeat(),
-            learner_dir=Path("absent"),
             access=access,
         )
         loop.run(self.server.start())

@@ -155,11 +155,7 @@ def test_a_hold_expires_eventually_despite_polling(monkeypatch: pytest.MonkeyPat
 def test_the_port_that_the_launcher_holds_can_be_served() -> None:
     async def main(port: int) -> None:
         server = StatusServer(
-            f"127.0.0.1:{port}",
-            status=lambda: {"state": "training"},
-            exposition=bytes,
-            heartbeat=LearnerHeartbeat(),
-            learner_dir=Path("absent"),
+            f"127.0.0.1:{port}", status=lambda: {"state": "training"}, exposition=bytes, heartbeat=LearnerHeartbeat()
         )
         await server.start()
         async with aiohttp.ClientSession() as session, session.get(f"http://127.0.0.1:{port}/readyz") as response:
@@ -176,9 +172,7 @@ def test_the_port_that_the_launcher_holds_can_be_served() -> None:
 def test_a_port_in_use_is_a_clear_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         where = f"127.0.0.1:{taken.getsockname()[1]}"
-        server = StatusServer(
-            where, status=dict, exposition=bytes, heartbeat=LearnerHeartbeat(), learner_dir=Path("absent")
-        )
+        server = StatusServer(where, status=dict, exposition=bytes, heartbeat=LearnerHeartbeat())
         with pytest.raises(RunError, match=f"^cannot listen on {where}: .*in use"):
             asyncio.run(server.start())
 
@@ -190,7 +184,6 @@ def test_listening_does_not_need_the_host_name_to_resolve() -> None:
             status=lambda: {"state": "training"},
             exposition=bytes,
             heartbeat=LearnerHeartbeat(),
-            learner_dir=Path("absent"),
         )
         await server.start()
         base = f"http://127.0.0.1:{server.port}"

@@ -9,7 +9,6 @@ import subprocess
 import sys
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 import torch
@@ -325,11 +324,7 @@ def test_in_an_outage_a_rank_of_a2c_starts_without_a_state_only_if_another_rank_
     loop, status = LoopThread(), {"uid": "uid-1", "state": "starting"}
     plan = pods.write_plan(algorithm="A2C")
     other = StatusServer(
-        plan.learner(1).address.http,
-        status=lambda: status,
-        exposition=bytes,
-        heartbeat=LearnerHeartbeat(),
-        learner_dir=Path("absent"),
+        plan.learner(1).address.http, status=lambda: status, exposition=bytes, heartbeat=LearnerHeartbeat()
     )
     of_a2c, of_gala = (LearnerStorage(each, 0, pods.folder) for each in (plan, pods.write_plan()))
     assert not of_a2c.will_get_state_later()

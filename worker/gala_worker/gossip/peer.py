@@ -159,6 +159,7 @@ class GossipPeer:
         *,
         is_behind: bool = False,
         max_bytes: int | None = None,
+        source: int | None = None,
     ) -> bytes | None:
         """Return a live learner's state, or None if no learner supplies one in time.
 
@@ -172,6 +173,7 @@ class GossipPeer:
             is_behind: treat this learner's checkpoint as too old to count.
             max_bytes: the largest state to accept. The default has room for the parameters, the optimiser state, and
                 the extra state of a recurrent or normalising policy.
+            source: the only rank to ask, and to retry only while it is busy.
         """
         plan, rank = self._state.plan, self._state.rank
         learner = plan.learner(rank)
@@ -181,12 +183,12 @@ class GossipPeer:
         pending = {each.rank for each in plan.learners if each.address == NO_ADDRESS}
         others = [peer for peer in order if peer != rank and peer not in pending]
         near, first = others[: MAX_STATE_CANDIDATES - FIRST_RANKS], sorted(others)[:FIRST_RANKS]
-        candidates = dict.fromkeys((*near, *first))
+        candidates = list(dict.fromkeys((*near, *first))) if source is None else {source} & set(others)
         request = StateRequest(plan.run_uid, rank, self._identity.schema_hash, self._identity.incarnation)
         max_bytes = max_bytes or 16 * 4 * self._identity.num_elements + (64 << 20)
         addresses = [plan.learner(peer).address.gossip for peer in candidates]
         retry_on = {Reason.TOO_BUSY}
-        if is_behind or not self._state.resumes:
+        if source is None and (is_behind or not self._state.resumes):
             retry_on |= {Reason.RESUMING, Reason.NOT_MY_PEER} if plan.epoch > 0 else {Reason.RESUMING}
         fetcher = StateFetcher(self._transport, request, max_bytes, retry_on=retry_on)
         state = fetcher.fetch(addresses, timeout_seconds, give_up)

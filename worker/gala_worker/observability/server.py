@@ -65,13 +65,13 @@ class StatusServer(FilesServer):
         status: Callable[[], Mapping[str, Any]],
         exposition: Callable[[], bytes],
         heartbeat: LearnerHeartbeat,
-        learner_dir: Path,
+        learner_dir: Path | None = None,
         access: Access = NOBODY,
     ) -> None:
         """Configure the server for `host:port`. The callbacks run on the asyncio thread and must be fast.
 
         Args:
-            learner_dir: the folder that /live serves from.
+            learner_dir: the folder that /live serves from; without it, /live answers 404.
         """
         super().__init__(address, None, access)
         self._learner_dir = learner_dir
@@ -127,7 +127,7 @@ class StatusServer(FilesServer):
         return web.json_response(to_json(status), dumps=json.dumps)
 
     async def _get_live_files(self, request: web.Request) -> web.Response:
-        files = await asyncio.to_thread(live.list_files, self._learner_dir)
+        files = await asyncio.to_thread(live.list_files, self._require_learner_dir())
         status = self._status()
         identity = {key: status.get(key) for key in (worker_status.RUN, worker_status.UID, worker_status.RANK)}
         return web.json_response({**identity, live_files.FILES: files})
@@ -138,7 +138,7 @@ class StatusServer(FilesServer):
             raise web.HTTPBadRequest(text=f"{live_files.OFFSET} must be a whole number of bytes, at least 0\n")
         offset = int(text)
         try:
-            file = await asyncio.to_thread(live.LiveFile, self._learner_dir, request.match_info["path"])
+            file = await asyncio.to_thread(live.LiveFile, self._require_learner_dir(), request.match_info["path"])
         except OSError:
             raise web.HTTPNotFound(text="no such file is served\n") from None
         with contextlib.closing(file):
@@ -168,6 +168,11 @@ class StatusServer(FilesServer):
             raise web.HTTPConflict(text="this learner has not made the final model\n")
         chunks, num_bytes = archive
         return await self.stream(request, chunks, num_bytes=num_bytes, content_type="application/x-tar")
+
+    def _require_learner_dir(self) -> Path:
+        if self._learner_dir is None:
+            raise web.HTTPNotFound(text="this worker serves no live files\n")
+        return self._learner_dir
 
     def _require_downloads(self) -> Downloads:
         if self._downloads is None:

@@ -62,17 +62,12 @@ def retry(
         if (message := str(state.outcome and state.outcome.exception())) != reported:
             report(f"{message}; retrying")
         reported = message
-        return not pause(backoff_seconds(state.attempt_number), should_stop)
+        until = time.monotonic() + backoff_seconds(state.attempt_number)
+        while not should_stop():
+            if (left := until - time.monotonic()) <= 0:
+                return False
+            time.sleep(min(left, 0.1))  # `should_stop` can only be polled
+        return True
 
     outage = tenacity.retry_if_exception_type(StorageError)
     return tenacity.Retrying(retry=outage, stop=report_and_wait, reraise=True)(action)
-
-
-def pause(seconds: float, should_stop: Callable[[], bool]) -> bool:
-    """Wait for `seconds`. Return False as soon as `should_stop` returns True."""
-    until = time.monotonic() + seconds
-    while not should_stop():
-        if (left := until - time.monotonic()) <= 0:
-            return True
-        time.sleep(min(left, 0.1))  # `should_stop` can only be polled
-    return False

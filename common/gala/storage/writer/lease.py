@@ -27,7 +27,7 @@ from typing import Final, Self
 from gala.errors import SupersededError
 from gala.spec import RunSpec, add_name_suffix
 from gala.storage.backend.conditional import ConditionalStore
-from gala.storage.backend.errors import StorageError, StorageRefusedError, backoff_seconds, pause
+from gala.storage.backend.errors import StorageError, StorageRefusedError, backoff_seconds
 from gala.storage.backend.probe import probe
 from gala.storage.backend.store import Store, StoredFile
 from gala.storage.format import layout, versions
@@ -224,7 +224,6 @@ def acquire(
     member: str,
     incarnation: int | None = None,
     report: Callable[[str], object] = log.info,
-    should_stop: Callable[[], bool] = lambda: False,
     times: LeaseTimes | None = None,
 ) -> Lease:
     """Check that the storage can be read and written and that the run may write to it, and return the lease.
@@ -239,7 +238,7 @@ def acquire(
 
     Raises:
         StorageRefusedError: wrong credentials, a missing bucket, a different or finished run, or a live writer.
-        StorageError: an outage; or `should_stop` returned True during the wait.
+        StorageError: an outage.
         SupersededError: a newer incarnation of this member has started.
     """
     times = times or LeaseTimes()
@@ -250,7 +249,7 @@ def acquire(
         try:
             resumes = check_takeover(store, claim, name, spec)
             is_others = claim is not None and claim.writer != writer
-            if is_others and _wait_for_expiry(store, generation, name, times, report, should_stop):
+            if is_others and _wait_for_expiry(store, generation, name, times, report):
                 resumes = check_takeover(store, claim, name, spec)  # that writer may have stored more meanwhile
         except StorageRefusedError:
             if (latest := read_claim(store)) == claim:
@@ -293,7 +292,6 @@ def _wait_for_expiry(
     name: str,
     times: LeaseTimes,
     report: Callable[[str], object],
-    should_stop: Callable[[], bool],
 ) -> bool:
     """Wait until no process of the claim `generation` is live. Return whether any had not ended.
 
@@ -311,8 +309,7 @@ def _wait_for_expiry(
         if first_knock is None:
             report(f"{store.uri} has had another writer; waiting up to {left:.0f} s to see whether it is still alive")
             first_knock = now
-        if not pause(min(times.poll, left), should_stop):
-            raise StorageError(f"{store.uri}: stopped while waiting for the previous writer's lease to expire")
+        time.sleep(min(times.poll, left))
         heartbeats = _list_heartbeats(store, generation)
     return bool(first)
 
