@@ -116,7 +116,7 @@ def test_a_single_absurd_reward_is_harmless(reward):
 
 def test_the_final_policy_acts_near_a_limit_with_default_settings():
     assert train(make_spec("Limit", 3000), tasks.Limit())[0] > 8.5
-    assert train(make_spec("Cliff", 1000, rewardRange={"min": -10, "max": 1}), tasks.Cliff())[0] > 0.41
+    assert train(make_spec("Cliff", 1000, rewardRange={"min": -10, "max": 1}), tasks.Cliff())[0] > 0.42
 
 
 def test_a_run_of_a_single_update_settles_too():

@@ -78,7 +78,8 @@ class SacRule:
         if self._hyper.target_entropy is None and self._hyper.learning_rate_schedule == "settling":
             # A noisy policy keeps its distance from a limit, and its greedy action would keep it too.
             fall = (1 - learning_rate / self._hyper.learning_rate) * (DEFAULT_TARGET_ENTROPY - SETTLED_TARGET_ENTROPY)
-            self.sac.target_entropy, self.sac.cooling = DEFAULT_TARGET_ENTROPY - fall, math.exp(-2 * fall)
+            self.sac.target_entropy = DEFAULT_TARGET_ENTROPY - fall
+            self.sac.cooling = math.exp(-fall / self.scale.excess)  # a rare large penalty is worth the distance
         self._losses = self.sac.step(self.take_minibatch(experience), learning_rate, rate_factor)
 
     def finish_steps(self, experience: Experience) -> list[float]:
