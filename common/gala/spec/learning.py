@@ -215,7 +215,7 @@ class Hyperparameters(Section):
     )
     hindsight: Switch | None = Field(
         default=None,
-        description="GALA-SAC: hindsight replay, for an environment with achieved_goal, desired_goal and"
+        description="GALA-SAC, GALA-MB: hindsight replay, for an environment with achieved_goal, desired_goal and"
         " compute_reward. Most steps of a minibatch get a goal that their episode has reached."
         " Unset = false, with a hint for such an environment.",
     )

@@ -516,14 +516,6 @@ class RunSpec(Section):
         ),
         _exclude_with(
             _WITH_MODEL,
-            "hyperparameters.hindsight",
-            lambda spec: spec.hyperparameters.hindsight,
-            "has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight",
-            "must not be true",
-            "use GALA-SAC",
-        ),
-        _exclude_with(
-            _WITH_MODEL,
             "policy.critic",
             lambda spec: spec.policy.critic is not None,
             "has(self.policy.critic)",

@@ -53,7 +53,8 @@ TABLE = [
     (PPO, "hyperparameters.", "normalizeAdvantages=false"),
     (PPO | SAC - MB, "hyperparameters.", "adamEpsilon=0.1"),
     (SAC, "hyperparameters.", "gradientStepsPerStep=2 minibatchSteps=9 bufferSteps=9999 dropStaleSteps=true"),
-    (SAC - MB, "hyperparameters.", "targetEntropy=-2 hindsight=true"),
+    (SAC, "hyperparameters.", "hindsight=true"),
+    (SAC - MB, "hyperparameters.", "targetEntropy=-2"),
     (ON_POLICY - PPO, "hyperparameters.", "rmsPropDecay=0.5 rmsPropEpsilon=0.5"),
     (GOSSIP, "hyperparameters.", "momentumWeight=1"),
     (WINDOW, "hyperparameters.", "rollingWindow=true"),
@@ -93,7 +94,7 @@ MEMORIES = {"policy.memory.size": "policy.memory.id=gru", "policy.memory.kwargs"
 """The fields of one kind of memory."""
 REFUSED_BY_SAC = ("policy.recurrent", "policy.memory", "policy.stateDependent")
 REFUSED_BY_SAC += ("gossip.everyUpdates", "gossip.maxStale", "diagnostics.")
-REFUSED_BY_MB = ("hyperparameters.hindsight", "policy.critic.", "policy.normalizeObservations")
+REFUSED_BY_MB = ("policy.critic.", "policy.normalizeObservations")
 
 
 def parse(*settings):

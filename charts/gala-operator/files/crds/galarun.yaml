@@ -350,13 +350,6 @@ spec:
                 !has(self.policy.memory) && !has(self.policy.stateDependentExploration) ? true : false)'
               message: 'must be unset for algorithm GALA-SAC and GALA-MB; remove it: the policy has its own kind of noise'
               fieldPath: .policy.stateDependentExploration
-            - rule: '!(has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight) || !(has(self.algorithm) ? self.algorithm
-                in [''GALA-MB''] : has(self.trainer) ? false : has(self.environment) && has(self.environment.controller) &&
-                self.environment.controller.correction && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration)
-                && self.policy.network in [''auto'', ''mlp''] && !has(self.policy.critic) && (!has(self.policy.normalizeObservations)
-                || self.policy.normalizeObservations) ? true : false)'
-              message: must not be true for algorithm GALA-MB; use GALA-SAC
-              fieldPath: .hyperparameters.hindsight
             - rule: '!(has(self.policy.critic)) || !(has(self.algorithm) ? self.algorithm in [''GALA-MB''] : has(self.trainer)
                 ? false : has(self.environment) && has(self.environment.controller) && self.environment.controller.correction
                 && !self.policy.recurrent && !has(self.policy.memory) && !has(self.policy.stateDependentExploration) && self.policy.network
@@ -1095,9 +1088,9 @@ spec:
                       spaces, or whose code is not recorded.'
                     type: boolean
                   hindsight:
-                    description: 'GALA-SAC: hindsight replay, for an environment with achieved_goal, desired_goal and compute_reward.
-                      Most steps of a minibatch get a goal that their episode has reached. Unset = false, with a hint for
-                      such an environment.'
+                    description: 'GALA-SAC, GALA-MB: hindsight replay, for an environment with achieved_goal, desired_goal
+                      and compute_reward. Most steps of a minibatch get a goal that their episode has reached. Unset = false,
+                      with a hint for such an environment.'
                     type: boolean
                   batchRollouts:
                     description: 'IMPALA: minimum number of rollouts in an update; a rollout comes from one simulator.'

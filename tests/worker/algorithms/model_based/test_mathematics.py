@@ -212,6 +212,7 @@ def test_segments_follow_an_episode_through_a_buffer_that_interleaves_and_overwr
             continue
         stored, firsts = buffer.steps, rng.integers(len(buffer), size=8)
         found, exists = neighbours.read(stored, buffer.added, firsts)
+        found, exists = Steps(*(each.reshape(8, -1) for each in found)), exists.reshape(8, -1)
         wanted = stored.positions[firsts, None] + np.arange(-1, segments.LENGTH)
         assert (found.episodes == stored.episodes[firsts, None]).all()
         assert (found.positions == wanted)[exists].all()

@@ -47,7 +47,7 @@ class Neighbours:
         self._added = 0
 
     def read(self, steps: Steps, added: int, firsts: npt.NDArray[Any]) -> tuple[Steps, npt.NDArray[np.bool_]]:
-        """Return the steps [N, 1 + LENGTH] around the indices `firsts` [N], and which of them exist.
+        """Return the steps [N x (1 + LENGTH)] around the indices `firsts` [N], and which of them exist.
 
         `added` counts all steps that the store has taken.
         """
@@ -60,7 +60,7 @@ class Neighbours:
         exists = steps.episodes[rows] == steps.episodes[firsts]
         exists &= steps.positions[rows] == steps.positions[firsts] + offsets
         exists[:, 1:] = np.logical_and.accumulate(exists[:, 1:], 1)
-        return steps.select(np.where(exists, rows, firsts)), exists
+        return steps.select(np.where(exists, rows, firsts).ravel()), exists.ravel()
 
 
 def draw(
@@ -72,19 +72,23 @@ def draw(
 ) -> Segments:
     """Return `count` segments on the policy's device, half of them of recorded steps if there are any.
 
-    `neighbours` has the entries "buffer" and "recorded".
+    `neighbours` has the entries "buffer" and "recorded". With hindsight most segments have a new goal.
     """
-    buffer, recorded, rng = experience.buffer, experience.recorded, experience.rng
+    buffer, recorded, hindsight, rng = experience.buffer, experience.recorded, experience.hindsight, experience.rng
     of_recorded = 0 if recorded is None else count // 2
-    parts = [neighbours["buffer"].read(buffer.steps, buffer.added, buffer.draw(count - of_recorded, rng))]
+    steps, exists = neighbours["buffer"].read(buffer.steps, buffer.added, buffer.draw(count - of_recorded, rng))
+    if hindsight is not None:
+        steps = hindsight.relabel(steps, rng, 1 + LENGTH)
     if recorded is not None:
-        parts.append(
-            neighbours["recorded"].read(recorded, recorded.size, rng.integers(recorded.size, size=of_recorded))
-        )
-    steps, exists = Steps.join([part[0] for part in parts]), np.concatenate([part[1] for part in parts])
+        firsts = rng.integers(recorded.size, size=of_recorded)
+        others, also = neighbours["recorded"].read(recorded, recorded.size, firsts)
+        if hindsight is not None:
+            others = hindsight.relabel_recorded(others, rng, 1 + LENGTH)
+        steps, exists = Steps.join((steps, others)), np.concatenate((exists, also))
     folds = (steps.episodes + steps.positions // FOLD_STEPS) % FOLDS
     numbers = steps.observations, steps.next_observations, steps.actions, steps.rewards.clip(*reward_bounds)
     flags = steps.terminated, exists, exists & steps.has_next & ~steps.terminated, folds
-    tensors = [upload(each.swapaxes(0, 1).copy(), policy.device) for each in (*numbers, *flags)]
+    arrays = (each.reshape(count, -1, *each.shape[1:]) for each in (*numbers, *flags))
+    tensors = [upload(each.swapaxes(0, 1).copy(), policy.device) for each in arrays]
     tensors[:2] = (policy.prepare(each.flatten(0, 1)).view(*each.shape[:2], -1) for each in tensors[:2])
     return Segments(*tensors)

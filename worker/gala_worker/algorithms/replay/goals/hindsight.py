@@ -109,30 +109,30 @@ class Hindsight:
         """Note that the buffer may have been filled anew."""
         self._futures = None
 
-    def relabel(self, drawn: Steps, rng: np.random.Generator) -> Steps:
-        """Return steps of the buffer with new goals for `SHARE` of them."""
+    def relabel(self, drawn: Steps, rng: np.random.Generator, length: int = 1) -> Steps:
+        """Return steps of the buffer with new goals for `SHARE` of them. Each `length` in a row share one goal."""
         buffer = self._buffer
         if self._futures is None or buffer.added >= self._next_index:
             self._futures, self._next_index = Futures(buffer.steps), buffer.added + INDEX_GROWTH * len(buffer)
             self._ending = find_ending_reward(buffer.steps)
-        return self._relabel(drawn, buffer.steps, self._futures, rng)
+        return self._relabel(drawn, buffer.steps, self._futures, rng, length)
 
-    def relabel_recorded(self, drawn: Steps, rng: np.random.Generator) -> Steps:
+    def relabel_recorded(self, drawn: Steps, rng: np.random.Generator, length: int = 1) -> Steps:
         """Do the same for recorded steps."""
         assert self._recorded is not None
-        return self._relabel(drawn, *self._recorded, rng)
+        return self._relabel(drawn, *self._recorded, rng, length)
 
-    def _relabel(self, drawn: Steps, source: Steps, futures: Futures, rng: np.random.Generator) -> Steps:
+    def _relabel(self, drawn: Steps, source: Steps, futures: Futures, rng: np.random.Generator, length: int) -> Steps:
         task = self._task
-        rows, is_found = futures.choose(drawn, source, rng)
-        chosen = np.flatnonzero(is_found & (rng.random(drawn.size) < SHARE))
+        rows, is_found = futures.choose(drawn.select(slice(None, None, length)), source, rng)
+        rows, chosen = rows.repeat(length), np.flatnonzero((is_found & (rng.random(len(rows)) < SHARE)).repeat(length))
         if not len(chosen):
             return drawn
         steps, later = drawn.select(chosen), task.read(source.next_observations[rows[chosen]], ACHIEVED)
         achieved, desired = (task.read(steps.next_observations, key) for key in GOAL_KEYS)
         both = task.evaluate(np.concatenate((achieved, achieved)), np.concatenate((desired, later)))
         own, new = both.select(slice(steps.size)), both.select(slice(steps.size, None))
-        fits = task.compare(steps, own).agrees & np.isfinite(new.rewards)
+        fits = (task.compare(steps, own).agrees & np.isfinite(new.rewards)).reshape(-1, length).all(1).repeat(length)
         chosen, rewards, terminated = chosen[fits], drawn.rewards.copy(), drawn.terminated.copy()
         rewards[chosen] = new.rewards[fits].clip(-1.0, 1.0) if self._clips else new.rewards[fits]
         ending = min(self._ending, self._recorded_ending)
