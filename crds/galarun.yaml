@@ -937,7 +937,8 @@ spec:
                     - sum
                   maxGradientNorm:
                     description: 'The gradient''s 2-norm is clipped to this, or to a multiple where large rewards are rare.
-                      Default: 0.5; GALA-SAC 100.0, GALA-MB 0.001, A3C 40.0, IMPALA 40.0.'
+                      Without a correction, GALA-MB''s default is 1. Default: 0.5; GALA-SAC 100.0, GALA-MB 0.001, A3C 40.0,
+                      IMPALA 40.0.'
                     type: number
                     minimum: 0
                     maximum: 1000000

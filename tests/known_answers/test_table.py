@@ -125,7 +125,7 @@ ROWS = {
 # A target of one step passes a reward back only through observations that show its cause.
 SHOWN_DEBT = {"environment": {"kwargs": {"shows_debt": True}}, **tune(gaeLambda=None)}
 LATE_SAC = SHOWN_DEBT | {"learners": 1} | tune(gaeLambda=None, gradientStepsPerStep=2)
-LATE_MB = SHOWN_DEBT | {"learners": 1} | tune(gaeLambda=None, gradientStepsPerStep=0.5, learningRate=0.0005)
+LATE_MB = SHOWN_DEBT | {"learners": 1} | tune(gaeLambda=None, gradientStepsPerStep=0.5)
 ADJUSTED = {
     # Sixteen simulators would play only six episodes each, and the clip range limits what one episode teaches.
     **{("LateReward", column): scale_steps(2) for column in ("four", "four-independent", "one-batch", "resumed")},
@@ -141,16 +141,15 @@ ADJUSTED = {
     ("RichScene", "memory"): scale_steps(1.5),
     ("RichScene", "synchronous-one-batch"): scale_steps(2),
     **{("SlowReset", column): SHOWN_DEBT for column in REPLAYING},
-    **{(row, "gala-mb"): LATE_MB for row in ("LateReward", "EarlyReward", "Undiscounted")},
+    ("LateReward", "gala-mb"): LATE_MB,
+    **{(row, "gala-mb"): LATE_MB | scale_steps(0.5) for row in ("EarlyReward", "Undiscounted")},
     ("TaskByIndex", "memory"): scale_steps(1.5),
     ("TaskByIndex", "four-whole-rollouts"): scale_steps(2),
 }
 """Further changes to single cells: settings that the algorithm needs or refuses, and more steps for a margin."""
 IMPOSSIBLE = {("Masks", column): "A continuous action has no mask." for column in ("continuous", *REPLAYING)}
 IMPOSSIBLE |= dict.fromkeys(itertools.product(("Cue", "SlowCue", "Marker"), REPLAYING), "It refuses memory.")
-IMPOSSIBLE |= {("FarGoal", column): "Only GALA-SAC has hindsight." for column in COLUMNS if column != "gala-sac"}
-MISSED = {("LateReward", "gala-mb"): "The policy settles on the early reward before the model knows the late one."}
-"""Cells in which an algorithm is known to learn a wrong policy. Its page names them among its limits."""
+IMPOSSIBLE |= {("FarGoal", column): "Hindsight needs replay." for column in COLUMNS if column not in REPLAYING}
 
 
 def merge(earlier, changes, spec=None):
@@ -171,7 +170,7 @@ def make_spec(row, column):
 
 def draw_sample():
     """Return few possible cells that have every row and every column."""
-    cells = [cell for cell in itertools.product(ROWS, COLUMNS) if cell not in IMPOSSIBLE | MISSED]
+    cells = [cell for cell in itertools.product(ROWS, COLUMNS) if cell not in IMPOSSIBLE]
     random.Random(0).shuffle(cells)
     sample = [
         (row, "one-batch") for row in ("LateReward", "EarlyReward", "Undiscounted")
@@ -188,8 +187,6 @@ SAMPLE = draw_sample()
 
 def parametrize(cells):
     def mark(cell):
-        if cell in MISSED:
-            return pytest.mark.xfail(reason=MISSED[cell], raises=AssertionError, strict=True)
         return pytest.mark.skip(reason=IMPOSSIBLE[cell]) if cell in IMPOSSIBLE else ()
 
     return pytest.mark.parametrize(("row", "column"), [pytest.param(*cell, marks=mark(cell)) for cell in cells])

@@ -111,7 +111,8 @@ class Hyperparameters(Section):
     max_gradient_norm: Annotated[Number, Field(gt=0, le=1_000_000)] = algorithm_dependent_field(
         "max_gradient_norm",
         0.5,
-        "The gradient's 2-norm is clipped to this, or to a multiple where large rewards are rare.",
+        "The gradient's 2-norm is clipped to this, or to a multiple where large rewards are rare."
+        " Without a correction, GALA-MB's default is 1.",
     )
     rms_prop_decay: Annotated[Number, Field(ge=0, lt=1)] = Field(
         default=0.99, description="Decay of RMSprop's running mean of squared gradients."

@@ -83,9 +83,9 @@ def test_a_gradient_that_explodes_costs_the_model_nothing_and_moves_the_policy_n
 
     usual, explosions = train(), []
 
-    def explode(played, pull, compute=imagination.compute_policy_loss):
+    def explode(*arguments, compute=imagination.compute_policy_loss):
         explosions.append(factor)
-        return compute(played, pull) * factor
+        return compute(*arguments) * factor
 
     monkeypatch.setattr(imagination, "compute_policy_loss", explode)
     moved, learned = train()
@@ -137,7 +137,6 @@ def test_spaces_and_networks_that_it_cannot_take_are_refused(observations, actio
 @pytest.mark.parametrize(
     "fields",
     [
-        {"hyperparameters": {"hindsight": True}},
         {"policy": {"critic": {}}},
         {"policy": {"normalizeObservations": False}},
     ],

@@ -82,10 +82,10 @@ class Imagination:
         return Imagined(states, means, changes, efforts, torch.stack(returns[::-1], 1))
 
 
-def compute_policy_loss(played: Imagined, pull: float) -> Tensor:
-    """Return the loss for each step: the costs of the actions' size, less the return."""
+def compute_policy_loss(played: Imagined, pull: float, freedom: float) -> Tensor:
+    """Return the loss for each step: the costs of the actions' size, less the return. `freedom` scales `MAX_MEAN`."""
     clipped = played.changes - played.efforts.chunk(2, -1)[1]
-    flat = clipped.square().mean() + functional.softshrink(played.means, MAX_MEAN).square().mean()
+    flat = clipped.square().mean() + functional.softshrink(played.means / freedom, MAX_MEAN).square().mean()
     gain = played.returns[:, 0].mean() / played.returns.shape[1]
     return pull * played.changes.square().mean() + FLAT_COST * flat - gain
 

@@ -39,7 +39,9 @@ CHECK_ROUNDS: Final = 4
 CHECK_STARTS: Final = 32
 """The interval of the comparisons with the controller, and their rollouts for each member."""
 MODEL_RATE: Final = 2e-3
-"""The learning rate of the model and the values. `learningRate` is the policy's."""
+SCRATCH_RATE: Final = 8e-3
+"""The learning rate of the model and the values, with a controller and without. `learningRate` is the policy's.
+A new policy tries all actions, so its model has more and sharper things to learn before the policy settles."""
 MAX_MODEL_NORM: Final = 100.0
 """A lower bound would clip just the minibatches with a rare penalty, and so understate it."""
 FIRST_DECAY: Final = 6e-4
@@ -72,7 +74,7 @@ class ModelBasedRule:
         }
         self._neighbours: dict[str, segments.Neighbours] = defaultdict(segments.Neighbours)
         self._outliers = OutlierCheck(lambda rewards: rewards.astype(np.float64).clip(*self._hyper.reward_bounds))
-        self._rounds = self._steps_left = 0
+        self._rounds, self._steps_left, self._freedom = 0, 0, 1.0
         self._fields: dict[str, SupportsFloat] = {}
 
     def count_first_steps(self, total_steps: int) -> int:
@@ -84,11 +86,12 @@ class ModelBasedRule:
         if not self._steps_left:
             self._begin_round(experience)
         self._steps_left -= 1
-        self._fit_model(rate_factor * MODEL_RATE)
+        model_rate = rate_factor * (SCRATCH_RATE if self._actuator.reach is None else MODEL_RATE)
+        self._fit_model(model_rate)
         ramp = min(1.0, int(self.optimizer_state[STEPS]) / RAMP_STEPS)
         played = self._improve_policy(ramp * rate_factor * learning_rate)
         value_loss = imagination.prepare_value_loss(self._world, played)
-        self._fields["valueLoss"] = self._values.queue_step(value_loss, rate_factor * MODEL_RATE, MAX_MODEL_NORM)
+        self._fields["valueLoss"] = self._values.queue_step(value_loss, model_rate, MAX_MODEL_NORM)
 
     def _fit_model(self, rate: float) -> None:
         for _ in range(FITS):
@@ -106,7 +109,7 @@ class ModelBasedRule:
 
         def compute_loss() -> Tensor:
             played.append(self._imagination.play(starts, self._policy.compute_means, noise))
-            return imagination.compute_policy_loss(played[0], self._pull)
+            return imagination.compute_policy_loss(played[0], self._pull, self._freedom)
 
         self._fields["policyLoss"] = self._actor.queue_step(compute_loss, rate, self._hyper.max_gradient_norm)
         return played[0]
@@ -116,18 +119,22 @@ class ModelBasedRule:
         rows = upload(self._rng.integers(ROUND_SEGMENTS, size=(MEMBERS, count)), self._policy.device)
         return self._examples.select(rows, length)
 
-    @torch.no_grad()
     def _begin_round(self, experience: Experience) -> None:
-        world, actuator, bounds = self._world, self._actuator, self._hyper.reward_bounds
         self._rng, self._steps_left, self._rounds = experience.rng, ROUND_STEPS, self._rounds + 1
         self._outliers.on_block(experience.sources, has_changed=self._rounds % CHECK_ROUNDS == 1, bound=None)
-        drawn = segments.draw(experience, self._neighbours, ROUND_SEGMENTS, self._policy, bounds)
+        drawn = segments.draw(experience, self._neighbours, ROUND_SEGMENTS, self._policy, self._hyper.reward_bounds)
+        self._measure(experience, drawn)
+
+    @torch.no_grad()
+    def _measure(self, experience: Experience, drawn: segments.Segments) -> None:
+        world, actuator, bounds = self._world, self._actuator, self._hyper.reward_bounds
         actuator.follow_statistics()
         fitting.follow_scales(world, drawn, actuator)
         model = WorldPredictor(world, learns=False)
         self._examples = fitting.make_examples(model, drawn, actuator)
         extremes = [find(each.rewards) for each in experience.sources.values() for find in (np.min, np.max)]
         rewards = upload(np.array(extremes, np.float32).clip(*bounds), self._policy.device)
+        rewards = torch.cat((rewards, torch.stack(drawn.rewards.aminmax())))  # with those of hindsight's new goals
         self._imagination = imagination.Imagination(world, actuator, self._hyper.discount, rewards)
 
         held_out, learned = fitting.measure_errors(model, self._draw(ROUND_SEGMENTS // 2, length=1)).cpu().unbind(1)
@@ -136,6 +143,7 @@ class ModelBasedRule:
         steps = float(world.learned_steps.clamp_(min=experience.count_in_use()))
         if actuator.reach is None:
             self._pull, self._noise = 0.0, trust.narrow_noise(self._policy.initial_noise, steps)
+            self._freedom = min(1.0, steps / trust.FREEDOM_STEPS)
         else:
             self._pull, self._noise = trust.compute_pull(float(held_out.max()), steps), self._policy.initial_noise
             if self._rounds % CHECK_ROUNDS == 1:

@@ -27,6 +27,9 @@ DECAY_RANGE: Final = (2e-5, 2e-3)
 DECAY_CHANGES: Final = (0.9, 1.15)
 LAST_NOISE: Final = 0.3
 NOISE_STEPS: Final = 4000
+FREEDOM_STEPS: Final = 3000
+"""Without a controller, the range of the policy's means widens over these steps. A mean would otherwise run to a bound
+for the rewards that the model learns first, and from there its noise would not reach the others."""
 
 
 def compute_pull(error: float, steps: float) -> float:
