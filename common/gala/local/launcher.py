@@ -63,6 +63,7 @@ def start(run: GalaRun, **options: Any) -> int:
     except GalaError as error:
         if NEEDS_VECTORS not in str(error) or "algorithm" in run.spec.model_fields_set:
             raise
+    print_line(options.get("console") or create_console(), f"the observations have images, so the run gets {GALA_SAC}")
     return launch(with_algorithm(run, GALA_SAC), **options)
 
 

@@ -32,6 +32,7 @@ def test_images_get_sac_unless_the_document_names_another_algorithm(tmp_path, ca
         printed = "".join(capsys.readouterr())
         assert f"filmed {verb}: GALA-SAC" in printed
         assert "GALA-MB" not in printed
+        assert verb == "resumes" or "the observations have images, so the run gets GALA-SAC" in printed
         assert read_run(run.path).spec["algorithm"] == "GALA-SAC"
 
 
