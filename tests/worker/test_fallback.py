@@ -138,6 +138,14 @@ def test_a_higher_return_does_not_excuse_a_broken_limit(tmp_path):
     load_controller(tmp_path, "breaks limits")
 
 
+def test_a_lower_mean_does_not_act_even_if_it_could_be_chance(tmp_path):
+    plant = {"plant": "corrected_run:TrippingOven", "environment": {"kwargs": {"least": POWER}}}
+    make_biased(tmp_path, -0.2, seed=1, evaluation={"episodes": 10}, **plant)
+    found = finalize.finalize(tmp_path)["controller"]
+    assert found["difference"] < 0 < found["differenceHigh"]
+    load_controller(tmp_path, "not distinguishable")
+
+
 def test_a_correction_without_a_comparison_does_not_act(tmp_path):
     make_biased(tmp_path, -0.2, plant="corrected_run:MeteredOven", environment={"kwargs": {"least": POWER}})
     assert finalize.finalize(tmp_path)["controller"]["delivered"]

@@ -44,6 +44,11 @@ def passes(found: Mapping[str, Any]) -> bool:
     return get_verdict(found) in (BETTER, UNDECIDED) and (high or 0) >= 0
 
 
+def earns_delivery(found: Mapping[str, Any]) -> bool:
+    """Return whether a correction may act. One with a lower mean may not, even if chance could explain the loss."""
+    return passes(found) and (number(found, "difference") or 0) >= 0
+
+
 def format_difference(found: Mapping[str, Any]) -> tuple[str, str]:
     """Return the difference and its interval in words, such as `+2.00` and `95 % interval -0.48 to +4.48`."""
     difference, ends = _format_figures(found)

@@ -61,6 +61,19 @@ class MeteredOven(Oven):
         return *super().step(action)[:4], {"power": float(action[0])}
 
 
+class TrippingOven(Oven):
+    """Pays a large penalty if the power is below the `least` one at a rare peak of the demand."""
+
+    def __init__(self, least=0):
+        super().__init__()
+        self.least = least
+
+    def step(self, action):
+        trips = self.demand > 0.9 and action[0] < self.least
+        observation, reward, *rest = super().step(action)
+        return observation, reward - 100 * trips, *rest
+
+
 def make_run(folder, controller, plant="Oven", noise=0.2, kwargs=(), reach=0.25, **fields):
     """Return an ended run with random weights. Without `noise`, all are 0, and so is the correction."""
     controller, plant = (each if ":" in each else f"controlled_plants:{each}" for each in (controller, plant))

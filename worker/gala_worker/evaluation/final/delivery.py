@@ -64,7 +64,7 @@ class Delivery:
         del card[model_card.SHA256]  # so that the card fits the file before and after it is replaced
         self.write_card()
         found = card[comparison.KEY]
-        if comparison.passes(found):
+        if comparison.earns_delivery(found):
             self._controller = None
             del found[comparison.DELIVERED]
         elif "best" in card and card["best"]["evaluation"]["meanReturn"] <= found.get("meanReturn", math.inf):
