@@ -3,8 +3,8 @@ name: gala-operator
 description: Trains reinforcement-learning agents by gossip. A GalaRun becomes a ring of worker pods that never wait for each other.
 type: application
 # `make manifests` copies both from pyproject.toml.
-version: 0.8.0
-appVersion: 0.8.0
+version: 0.9.0
+appVersion: 0.9.0
 kubeVersion: ">=1.29.0-0"
 keywords: [reinforcement-learning, machine-learning, training, gossip, operator, gpu, atari]
 maintainers:
