@@ -24,7 +24,8 @@ PPO: Final = "PPO"
 A3C: Final = "A3C"
 IMPALA: Final = "IMPALA"
 NEEDS_VECTORS: Final = f"spec.algorithm: {GALA_MB} needs observations without images"
-"""The start of a worker's refusal. If the document names no algorithm, its launcher starts over with GALA-SAC."""
+FOR_IMAGES: Final = GALA_SAC
+"""The start of a worker's refusal, and the algorithm with which the run starts over if its document names none."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

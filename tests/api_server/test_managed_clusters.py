@@ -104,7 +104,9 @@ def test_pods_without_a_gpu_run_in_a_tainted_pool_and_under_autopilots_rule(name
 
 
 def test_the_documented_claim_gives_each_pod_a_gpu_of_its_own(namespace, create, add_node):
-    block = re.search(r"```yaml\n(apiVersion: resource.*?)```", (PROJECT / "docs/admin/scheduling.md").read_text(), re.DOTALL)
+    block = re.search(
+        r"```yaml\n(apiVersion: resource.*?)```", (PROJECT / "docs/admin/scheduling.md").read_text(), re.DOTALL
+    )
     template, run = yaml.safe_load_all(block[1])
     node, driver = add_node(gpus=0), "gpu.nvidia.com"
     create(f"{DRA}/deviceclasses", driver, spec={})

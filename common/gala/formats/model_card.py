@@ -34,15 +34,15 @@ def read_card_of(model: Path) -> dict[str, Any]:
     return safe_json.json_file(model.with_name(names.CARD_FILE)) if model.name == names.MODEL_FILE else {}
 
 
-def read_header(file: IO[bytes]) -> dict[str, Any]:
-    """Read the header of a safetensors file, which its tensors follow; empty if it is no such file."""
-    return safe_json.json_object(file.read(min(int.from_bytes(file.read(8), "little"), MAX_HEADER_BYTES))) or {}
+def read_header(file: IO[bytes]) -> dict[str, Any] | None:
+    """Read the header of a safetensors file, which its tensors follow; None if it is no such file."""
+    return safe_json.json_object(file.read(min(int.from_bytes(file.read(8), "little"), MAX_HEADER_BYTES)))
 
 
 def read_metadata(model: Path) -> dict[str, str] | None:
     """Return the metadata from the header of a safetensors file; None if it is unreadable or no such file."""
     with suppress(OSError, ValueError), model.open("rb") as file:
-        return dict(safe_json.mapping(header, METADATA)) if (header := read_header(file)) else None
+        return None if (header := read_header(file)) is None else dict(safe_json.mapping(header, METADATA))
     return None
 
 
@@ -121,7 +121,7 @@ def _read_announced_size(model: Path) -> int:
         if start[8:] != b"{":
             return 0
         file.seek(0)
-        length, header = int.from_bytes(start[:8], "little"), read_header(file)
+        length, header = int.from_bytes(start[:8], "little"), read_header(file) or {}
     offsets = (safe_json.at(entry, "data_offsets") for entry in header.values())
     ends = (safe_json.count(each[-1]) or 0 for each in offsets if isinstance(each, list) and each)
     return 8 + length + max(ends, default=0)

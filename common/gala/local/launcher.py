@@ -19,7 +19,7 @@ from typing import Any, Final
 from rich.console import Console
 
 from gala import names
-from gala.algorithms import GALA_SAC, NEEDS_VECTORS
+from gala.algorithms import FOR_IMAGES, NEEDS_VECTORS
 from gala.code import activation
 from gala.display import remarks
 from gala.display.console import Display, create_console, print_line
@@ -63,8 +63,9 @@ def start(run: GalaRun, **options: Any) -> int:
     except GalaError as error:
         if NEEDS_VECTORS not in str(error) or "algorithm" in run.spec.model_fields_set:
             raise
-    print_line(options.get("console") or create_console(), f"the observations have images, so the run gets {GALA_SAC}")
-    return launch(with_algorithm(run, GALA_SAC), **options)
+    console = options.get("console") or create_console()
+    print_line(console, f"the observations have images, so the run gets {FOR_IMAGES}")
+    return launch(with_algorithm(run, FOR_IMAGES), **options)
 
 
 def launch(

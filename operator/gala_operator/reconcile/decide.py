@@ -21,7 +21,7 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from gala import names
-from gala.algorithms import GALA_SAC, NEEDS_VECTORS
+from gala.algorithms import FOR_IMAGES, NEEDS_VECTORS
 from gala.crd.status_schema import RunStatus
 from gala.errors import SpecError
 from gala.placement import pods
@@ -137,8 +137,8 @@ def _has_found_images(ctx: ReconcileContext) -> bool:
 
 def _start_over_with_sac(ctx: ReconcileContext) -> Actions:
     """Record the algorithm, and then replace the plan and the pods. At a new epoch, learners would wait for a state."""
-    if ctx.spec.algorithm != GALA_SAC:
-        return Actions(status=(ctx.recorded | RunStatus(algorithm=GALA_SAC)).to_json(), requeue_at=ctx.now)
+    if ctx.spec.algorithm != FOR_IMAGES:
+        return Actions(status=(ctx.recorded | RunStatus(algorithm=FOR_IMAGES)).to_json(), requeue_at=ctx.now)
     plan = build_plan_config_map(ctx.document, ctx.run, replace(ctx.plan, epoch=ctx.recorded.epoch or 0))
     return Actions(apply=(plan,), delete=plan_deletions(ctx.pods.values()), status=ctx.run.status)
 

@@ -110,6 +110,7 @@ ROLES = {
     "GALA-A2C": ["actor-learner"] * 3,
     "GALA-PPO": ["actor-learner"] * 3,
     "GALA-SAC": ["actor-learner"] * 3,
+    "GALA-MB": ["actor-learner"] * 3,
     "GALA": ["learner"] * 3,
     "A2C": ["actor-learner"] * 3,
     "PPO": ["actor-learner"] * 3,

@@ -242,7 +242,7 @@ def read_model(path: Path) -> StoredModel:
     try:
         content = path.read_bytes()  # safetensors cannot open paths that are not UTF-8
         tensors = safetensors.torch.load(content)
-        metadata = migrate(model_card.read_header(io.BytesIO(content)).get(model_card.METADATA) or {}, path)
+        metadata = migrate(safe_json.mapping(model_card.read_header(io.BytesIO(content)), model_card.METADATA), path)
         description = _parse_description(metadata)
         spec, record = (json.loads(metadata.get(key, "{}")) for key in ("spec", "record"))
         omitted = Reference.from_json(text) if (text := metadata.get(model_card.FROZEN_WEIGHTS)) else None

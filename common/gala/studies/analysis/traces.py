@@ -119,7 +119,7 @@ def read_tensor(path: Path, name: str) -> Array:
     """
     try:
         with path.open("rb") as file:
-            entry = model_card.read_header(file)[name]
+            entry = (model_card.read_header(file) or {})[name]
             begin, end = entry["data_offsets"]
             if entry["dtype"] != "F32" or len(entry["shape"]) != 1:
                 raise TraceError(f"{path}: {name} is {entry['dtype']} {entry['shape']}, expected one dimension of F32")
