@@ -14,7 +14,7 @@ import yaml
 
 from bare_api_server import CRD_FILE, CRDS, wait_until
 from conda_forge import NEWEST_KUBERNETES
-from gala import cli, names, spec
+from gala import cli, names
 from gala.errors import UsageError
 from gala.remote import fetch, watch
 from gala.remote.client import RemoteCluster
@@ -145,7 +145,7 @@ class TestGenerateName:
         name = submit(document({"generateName": "pole-"}, totalSteps=5))[1].split()[0]
         assert submit(document({"generateName": "pole-"}), "--name", name)[1].startswith(f"{name} updated")
         [run] = namespace.items("galaruns")
-        assert run["spec"]["totalSteps"] == spec.parse(document()).spec.total_steps
+        assert "totalSteps" not in run["spec"]
 
     @pytest.mark.parametrize("flag", ["--wait", "--follow"])
     def test_the_generated_run_is_the_one_that_is_watched(self, submit, namespace, flag):

@@ -8,6 +8,7 @@ import math
 import os
 import signal
 import sys
+import time
 from pathlib import Path
 
 import psutil
@@ -174,7 +175,9 @@ def test_forked_learners_are_restarted_outlive_the_server_and_end_with_the_launc
 
     workers = pids()
     os.kill(run.process.pid, signal.SIGKILL)
-    assert kill_orphans(workers, {names.ENV_OUTPUT_DIR: str(run.directory)}, 120) == []
+    began = time.monotonic()
+    kill_orphans(workers, {names.ENV_OUTPUT_DIR: str(run.directory)}, 120)
+    assert time.monotonic() - began < 120, "they end by themselves"
     assert not alive(first), "the next launcher recognises a fork and waits for it"
     eventually(lambda: not any(map(alive, workers)))
     assert list((run.directory / "learner-0" / names.CHECKPOINTS_DIRECTORY).glob("step-*"))

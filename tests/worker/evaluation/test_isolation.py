@@ -12,13 +12,14 @@ import awkward_simulators
 from ended_run import Run, make_plan
 from gala.errors import SimulatorError
 from gala.formats import worker_status
-from gala.formats.notices import read_notices
+from gala.formats.notices import read_events, read_notices
 from gala_worker import evaluate, finalize
 from gala_worker.checkpointing import model_file
 from gala_worker.evaluation import episodes, process
 from gala_worker.evaluation.models.loading import MIN_ENDLESS_STEPS, Player, evaluation_seed
 from gala_worker.evaluation.scheduling import choice, scheduler
 from gala_worker.learner.worker import Worker
+from gala_worker.observability.metrics import read_records
 from waiting import eventually
 from worker_harness import STEPS_PER_UPDATE, WorkerHarness, over_after
 
@@ -161,7 +162,7 @@ def test_training_says_so_if_no_episode_ends_and_there_is_no_time_limit(tmp_path
     assert harness.run(over_after(2))
     notices = read_notices(harness.worker.learner.monitor.status())
     assert ["max_episode_steps" in each.message for each in notices if each.kind == "General"] == [True] * is_endless
-    assert finalize.read_notices(harness.learner() / "metrics.jsonl") == list(notices)
+    assert list(read_events(read_records(harness.learner() / "metrics.jsonl", "event"))) == list(notices)
 
 
 @pytest.mark.processes

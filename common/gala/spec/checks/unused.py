@@ -27,7 +27,8 @@ class Findings(NamedTuple):
 def describe_unused_fields(spec: RunSpec, findings: Findings | None = None) -> list[str]:
     """Return a warning for each reason for which fields that are set have no effect."""
     # A plan, and a run from an API server, have every constant default written out.
-    is_filled = all(name in spec.model_fields_set for name, value in spec if value is not None and name != "algorithm")
+    written = spec.model_fields_set | {"algorithm", "total_steps"}
+    is_filled = all(name in written for name, value in spec if value is not None)
     used = _OF_MODE + (_OF_TRAINERS if spec.trainer else ())
     left, warnings = [path for path in _list_set_fields(spec, is_filled) if path not in used], []
     left += {_SOURCE for each in spec.policy.encoders or () if each.weights_from}
