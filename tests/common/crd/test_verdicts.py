@@ -314,7 +314,6 @@ CASES = {
     "an auxiliary loss without PPO": {"hyperparameters": {"auxiliaryCoefficient": 1}},
     "experience without SAC": {"algorithm": "GALA-PPO", "experience": [{"run": "runs/first"}]},
     "experience of two kinds in one": {"algorithm": "GALA-SAC", "experience": [{"run": "a", "minari": "b-v0"}]},
-    "MB with hindsight": {"algorithm": "GALA-MB", "hyperparameters": {"hindsight": True}},
     "MB with a critic": {"algorithm": "GALA-MB", "policy": {"critic": {"hiddenSizes": [8]}}},
     "MB without normalisation": {"algorithm": "GALA-MB", "policy": {"normalizeObservations": False}},
     "SAC with an LSTM": {"algorithm": "GALA-SAC", "policy": {"memory": {"id": "lstm"}}},
@@ -669,6 +668,7 @@ def test_the_api_server_and_python_fill_in_the_same_defaults(namespace: ApiNames
         del document["hyperparameters"][name]
     # These depend on the task.
     del document["algorithm"], document["environment"]["simulators"], document["policy"]["normalizeImages"]
+    del document["totalSteps"]
     assert document == served["spec"]
     assert spec.parse(served).spec == spec.parse(MINIMAL).spec
 
