@@ -126,7 +126,7 @@ def _differentiate_model(policy: ModelBasedActor, observations: Tensor, device: 
     examples = fitting.make_examples(WorldPredictor(world, learns=False), drawn, actuator).select(rows)
     played = imagination.Imagination(world, actuator, 0.9, 1e6 * rewards).play(examples, policy.compute_means)
     loss = fitting.compute_loss(world, examples, actuator) + imagination.prepare_value_loss(world, played)()
-    loss = loss + imagination.compute_policy_loss(played, 0.0)
+    loss = loss + imagination.compute_policy_loss(played, played.returns[:, 0].mean(), 0.0, 1.0)
     weights = [each for each in policy.parameters() if each.ndim > 1 and each.requires_grad]
     return [each.cpu().flatten() for each in torch.autograd.grad(loss, weights)]
 

@@ -104,6 +104,7 @@ def play_slowly(case, starts, member, row):
         before = effort, run_member(world.dynamics, member, state, effort, *before).clip(-10, 10)
         state = state + before[1] * change_size
         reward, logit = run_member(world.outcomes, member, state, *before)
+        reward += run_member(world.rewards, member, state, *before)[0]
         total += weight * (np.sinh(reward) + reward_mean / reward_size)
         weight *= 0.9 / (1 + np.exp(logit - 8))
     usual = reward_mean / reward_size / (1 - 0.9)
@@ -163,7 +164,7 @@ def test_a_missing_next_observation_teaches_the_dynamics_nothing(case):
 def test_the_loss_of_rewards_is_least_at_their_mean_however_skewed(case):
     rewards, outcomes = torch.ones_like(case.segments.rewards), case.world.outcomes
     rewards[2, 5] = -2000
-    for each in (outcomes.head, outcomes.linear):
+    for each in (outcomes.head, outcomes.linear, *case.world.rewards.parameters()):
         each.data.zero_()
     slopes = []
     for factor in (1.01, 0.99):
@@ -173,7 +174,7 @@ def test_the_loss_of_rewards_is_least_at_their_mean_however_skewed(case):
 
 
 def test_an_untrained_model_has_the_error_1_and_an_exact_one_0(case):
-    for each in (*case.world.dynamics.parameters(), *case.world.outcomes.parameters()):
+    for each in case.world.parameters():
         each.data.zero_()
     model = WorldPredictor(case.world, learns=False)
     assert fitting.measure_errors(model, case.make_examples()) == pytest.approx(torch.ones(2, 2), abs=0.03)

@@ -16,13 +16,10 @@ SCALE_RATE: Final = 0.05
 """The share by which the units approach a new measurement."""
 MIN_SIZE: Final = 1e-4
 """Of a change or an effort, as that of a constant entry is."""
-USUAL_FACTOR: Final = 5.0
+USUAL_FACTOR: Final = 30.0
 """For their unit, the rewards' deviations from their median count as at most this many times the median one."""
-PRECISE_ERROR: Final = 0.03
-"""An entry that is predicted better than this gets little more weight, or its gradient would drown all others."""
-JUMP: Final = 8.0
-"""Errors above this many times their mean count linearly, so a jump of a set point teaches little."""
 MIN_ERROR: Final = 0.01
+"""An entry that is predicted better than this gets little more weight, or its gradient would drown all others."""
 MAX_REWARD_ERROR: Final = 1000.0
 """The most that a reward's relative error counts. So an outcome is underrated if its odds are longer than that."""
 MAX_ASINH: Final = 16.0
@@ -112,16 +109,22 @@ def _compute_dynamics_loss(model: WorldPredictor, examples: Examples, actuator: 
         predicted.append(states)
     counts = (examples.has_following & learns).unsqueeze(-1)
     errors = (torch.stack(predicted) - examples.following) * (counts / model.scales.change_size)
-    precision = 1 / (errors.detach().abs().mean((0, 1, 2)) + PRECISE_ERROR)
-    return functional.huber_loss(errors * precision, torch.zeros_like(errors), delta=JUMP) / precision.mean()
+    return _compute_typical_loss(errors)
+
+
+def _compute_typical_loss(errors: Tensor) -> Tensor:
+    """Count each entry of errors [LENGTH, E, N, entries] by its own precision, and a jump or an outlier linearly."""
+    precision = 1 / (errors.detach().abs().mean((0, 1, 2)) + MIN_ERROR)
+    return functional.huber_loss(errors * precision, torch.zeros_like(errors)) / precision.mean()
 
 
 def _compute_outcome_loss(model: WorldPredictor, examples: Examples, learns: Tensor) -> Tensor:
-    """A reward's error is weighed by the prediction alone, so the minimum is at the mean, however skewed they are."""
-    _, outputs, logits = _predict_steps(model, examples)
-    slopes = _compare_rewards(outputs.detach(), examples.rewards)
+    """An expected reward's error is weighed by the prediction alone, so the minimum is at the mean, however skewed."""
+    _, outputs, typical, logits = _predict_steps(model, examples)
+    slopes, counts = _compare_rewards(outputs.detach(), examples.rewards), examples.exists & learns
     ends = functional.binary_cross_entropy_with_logits(logits, examples.terminated.float(), reduction="none")
-    return ((slopes * (outputs - outputs.detach()) + ends) * (examples.exists & learns)).mean()
+    of_typical = _compute_typical_loss(((typical - examples.rewards.asinh()) * counts).unsqueeze(-1))
+    return of_typical + ((slopes * (outputs - outputs.detach()) + ends) * counts).mean()
 
 
 def _compare_rewards(outputs: Tensor, rewards: Tensor) -> Tensor:
@@ -129,17 +132,14 @@ def _compare_rewards(outputs: Tensor, rewards: Tensor) -> Tensor:
     return ((outputs.sinh() - rewards) / outputs.cosh()).clamp(-MAX_REWARD_ERROR, MAX_REWARD_ERROR)
 
 
-def _predict_steps(model: WorldPredictor, examples: Examples) -> tuple[Tensor, Tensor, Tensor]:
+def _predict_steps(model: WorldPredictor, examples: Examples) -> tuple[Tensor, ...]:
     """Return the next states and the results of `judge` [LENGTH, E, N, ...], each from the recorded state before."""
     inputs = examples.states, examples.efforts, examples.efforts_before, examples.changes_before
     states, efforts, *before = (each.transpose(0, 1).flatten(1, 2) for each in inputs)
     with torch.no_grad():
         following, move = model.advance(states, efforts, Move(*before))
     results = following, *model.judge(following, move)
-    following, outputs, logits = (
-        torch.unflatten(each, 1, (len(examples.states), -1)).transpose(0, 1) for each in results
-    )
-    return following, outputs, logits
+    return tuple(torch.unflatten(each, 1, (len(examples.states), -1)).transpose(0, 1) for each in results)
 
 
 @torch.no_grad()
@@ -148,7 +148,7 @@ def measure_errors(model: WorldPredictor, examples: Examples) -> Tensor:
 
     An error is the mean absolute one, as a share of that of an untrained model, which predicts no change and the mean.
     """
-    following, outputs, _ = _predict_steps(model, examples)
+    following, outputs, *_ = _predict_steps(model, examples)
     size, rewards = model.scales.change_size, examples.rewards.asinh()
     of_states = [((each - examples.following) / size).abs().mean(-1) for each in (following, examples.states)]
     pairs = torch.unflatten(torch.stack((*of_states, (outputs - rewards).abs(), rewards.abs())), 0, (2, 1, 2))

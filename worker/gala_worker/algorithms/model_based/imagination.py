@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+import numpy as np
 import torch
 from torch import Tensor
 from torch.nn import functional
 
 from gala_worker.algorithms.model_based.actuator import Actuator
 from gala_worker.algorithms.model_based.fitting import Examples, compress_rewards
+from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.networks.world import VALUE_GAIN, Move, World, WorldPredictor
 
 MAX_HORIZON: Final = 32
@@ -71,7 +73,7 @@ class Imagination:
         means, changes, efforts, following, *moves = (torch.stack(each, 1) for each in zip(*steps, strict=True))
 
         outcomes = model.judge(following.flatten(1, 2), Move(*(each.flatten(1, 2) for each in moves)))
-        outputs, logits = (torch.unflatten(each, 1, (self.horizon, -1)) for each in outcomes)
+        outputs, _, logits = (torch.unflatten(each, 1, (self.horizon, -1)) for each in outcomes)
         rewards, lasts = outputs.clamp(*self._bounds).sinh() + self._usual, torch.sigmoid(-logits)
         discounts, later, returns = self._discount * lasts, self._world.estimate_values(state), []
         centred = rewards - (1 - discounts) * self._usual * self._span
@@ -81,12 +83,23 @@ class Imagination:
         states = torch.cat((starts.states[0, :, None], following[:, :-1].detach()), 1)
         return Imagined(states, means, changes, efforts, torch.stack(returns[::-1], 1))
 
+    def compare(self, starts: Examples, act: Callable[[Tensor], Tensor], *shares: float) -> tuple[Imagined, Tensor]:
+        """Play K shares of a correction, and the bare controller, from the same states.
 
-def compute_policy_loss(played: Imagined, pull: float, freedom: float) -> Tensor:
-    """Return the loss for each step: the costs of the actions' size, less the return. `freedom` scales `MAX_MEAN`."""
+        Returns the rollouts of the first share, and the gains [E, K, N] over the controller for each step.
+        """
+        count, all_shares = starts.rewards.shape[-1], np.array([*shares, 0], np.float32)
+        factors = upload(all_shares.repeat(count)[:, None], starts.rewards.device)
+        repeated = Examples(*(torch.cat([each] * len(all_shares), 2) for each in starts))
+        played = self.play(repeated, lambda states: factors * act(states))
+        returns = torch.unflatten(played.returns[:, 0], 1, (-1, count)) / self.horizon
+        return Imagined(*(each[:, :, :count] for each in played)), returns[:, :-1] - returns[:, -1:].detach()
+
+
+def compute_policy_loss(played: Imagined, gain: Tensor, pull: float, freedom: float) -> Tensor:
+    """Return the loss for each step: the costs of the actions' size, less `gain`. `freedom` scales `MAX_MEAN`."""
     clipped = played.changes - played.efforts.chunk(2, -1)[1]
     flat = clipped.square().mean() + functional.softshrink(played.means / freedom, MAX_MEAN).square().mean()
-    gain = played.returns[:, 0].mean() / played.returns.shape[1]
     return pull * played.changes.square().mean() + FLAT_COST * flat - gain
 
 

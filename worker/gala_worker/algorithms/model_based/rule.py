@@ -30,7 +30,7 @@ from gala_worker.model.policy import ModelBasedActor
 ROUND_STEPS: Final = 16
 ROUND_SEGMENTS: Final = 2048
 """The gradient steps of a round, and the segments from which they draw."""
-FITS: Final = 3
+FITS: Final = 5
 STARTS: Final = 16
 """The imagined rollouts of each member in a gradient step."""
 RAMP_STEPS: Final = 100
@@ -62,10 +62,11 @@ class ModelBasedRule:
         self._fit_segments = max(1, (self._hyper.minibatch_steps or DEFAULT_MINIBATCH_STEPS) // segments.LENGTH)
         of_actor = (each for name, each in policy.named_parameters() if not name.startswith(("world.", "encoders.")))
         self._actor = AveragedAdam(of_actor, rate=0.03)
-        self._model = AveragedAdam((*world.dynamics.parameters(), *world.outcomes.parameters()), rate=0.02)
+        self._fitted = world.dynamics, world.rewards, world.outcomes
+        self._model = AveragedAdam((each for ensemble in self._fitted for each in ensemble.parameters()), rate=0.02)
         self._values = AveragedAdam(world.values.parameters(), rate=0.1)
         self._decays = torch.full((2,), FIRST_DECAY)
-        """Of the dynamics and of the outcomes; on the CPU."""
+        """Of the dynamics, and of the rewards and outcomes; on the CPU."""
         others = {"model": self._model, "values": self._values}
         self.optimizer_state: Mapping[str, Tensor] = {
             **self._actor.state,
@@ -97,22 +98,29 @@ class ModelBasedRule:
         for _ in range(FITS):
             loss = partial(fitting.compute_loss, self._world, self._draw(self._fit_segments), self._actuator)
             self._model.queue_step(loss, rate, MAX_MODEL_NORM)
-        for ensemble, decay in zip((self._world.dynamics, self._world.outcomes), self._decays.tolist(), strict=True):
+        for ensemble, decay in zip(self._fitted, self._decays[[0, 1, 1]].tolist(), strict=True):
             self._model.scale((*ensemble.hidden, ensemble.head), (1 - decay) ** FITS)
 
     def _improve_policy(self, rate: float) -> imagination.Imagined:
-        """A correction is imagined without noise, since it is to run without. A new policy needs the smoothing."""
-        starts, noise, played = self._draw(STARTS, length=1), None, []
-        if self._actuator.reach is None:
-            shape = (self._imagination.horizon, MEMBERS, STARTS, self._policy.actions.num_outputs)
-            noise = upload(self._noise * self._rng.standard_normal(shape, np.float32), self._policy.device)
+        starts, played = self._draw(STARTS, length=1), []
 
         def compute_loss() -> Tensor:
-            played.append(self._imagination.play(starts, self._policy.compute_means, noise))
-            return imagination.compute_policy_loss(played[0], self._pull, self._freedom)
+            rollouts, gain = self._imagine(starts)
+            played.append(rollouts)
+            return imagination.compute_policy_loss(rollouts, gain, self._pull, self._freedom)
 
         self._fields["policyLoss"] = self._actor.queue_step(compute_loss, rate, self._hyper.max_gradient_norm)
         return played[0]
+
+    def _imagine(self, starts: fitting.Examples) -> tuple[imagination.Imagined, Tensor]:
+        """A correction is imagined without noise, since it is to run without. A new policy needs the smoothing."""
+        if self._actuator.reach is not None:
+            played, gains = self._imagination.compare(starts, self._policy.compute_means, 1.0)
+            return played, trust.count_gains(gains)[0]
+        shape = (self._imagination.horizon, MEMBERS, STARTS, self._policy.actions.num_outputs)
+        noise = upload(self._noise * self._rng.standard_normal(shape, np.float32), self._policy.device)
+        played = self._imagination.play(starts, self._policy.compute_means, noise)
+        return played, played.returns[:, 0].mean() / self._imagination.horizon
 
     def _draw(self, count: int, length: int = segments.LENGTH) -> fitting.Examples:
         """Return `count` of the round's segments for each member."""
@@ -145,7 +153,8 @@ class ModelBasedRule:
             self._pull, self._noise = 0.0, trust.narrow_noise(self._policy.initial_noise, steps)
             self._freedom = min(1.0, steps / trust.FREEDOM_STEPS)
         else:
-            self._pull, self._noise = trust.compute_pull(float(held_out.max()), steps), self._policy.initial_noise
+            self._pull = trust.compute_pull(float(held_out.max()), steps)
+            self._noise = self._policy.initial_noise * float(np.exp(self._rng.uniform(*trust.LOG_LOUDNESS)))
             if self._rounds % CHECK_ROUNDS == 1:
                 self._compare_with_controller(experience)
         self._policy.set_noise(self._noise)

@@ -6,25 +6,26 @@ import math
 from collections.abc import Callable
 from typing import Final
 
-import numpy as np
 import torch
 from torch import Tensor
 
 from gala_worker.algorithms.model_based.fitting import MIN_ERROR, Examples
 from gala_worker.algorithms.model_based.imagination import Imagination
-from gala_worker.environments.spaces.tensors import upload
 
 FIRST_PULL: Final = 20.0
 ERROR_PULL: Final = 30.0
 MAX_ERROR: Final = 3.0
-SHARES: Final = (1.0, 0.7, 0.3, 0.0)
+SHARES: Final = (1.0, 0.7, 0.3)
 MAX_GAIN: Final = 0.5
-"""The most that a rollout's gain counts in `choose_share`, in reward sizes for each step. Losses count in full. A huge
-gain is usually a disaster of the controller that only the model has seen."""
+"""The most that a rollout's gain over the controller counts, in reward sizes for each step. Losses count in full. A
+huge gain is usually a disaster of the controller that only the model has seen, or one that only the model averts."""
 OVERFIT: Final = 1.3
 """The ratio of the error on held-out steps to that on the others, above which the weight decay rises."""
 DECAY_RANGE: Final = (2e-5, 2e-3)
 DECAY_CHANGES: Final = (0.9, 1.15)
+LOG_LOUDNESS: Final = (-1.3, 1.2)
+"""The range of the factor on a correction's noise, drawn for each round. Quiet rounds show the model the kinks close to
+the controller. Without loud ones it cannot tell a correction's effects from those of the states that it answers."""
 LAST_NOISE: Final = 0.3
 NOISE_STEPS: Final = 4000
 FREEDOM_STEPS: Final = 3000
@@ -43,15 +44,15 @@ def compute_pull(error: float, steps: float) -> float:
     return FIRST_PULL / thousands**2 + ERROR_PULL * error**8 / thousands
 
 
+def count_gains(gains: Tensor) -> Tensor:
+    """Return what a correction's gains [E, K, N] from `Imagination.compare` count, for each share [K]."""
+    return torch.where(gains > 0, MAX_GAIN * torch.tanh(gains / MAX_GAIN), gains).mean((0, 2))
+
+
 def choose_share(imagination: Imagination, starts: Examples, act: Callable[[Tensor], Tensor]) -> float:
-    """Return the best of the `SHARES` of a correction. Gradients do not lead out of one whose rollouts all fail."""
-    shares = upload(np.array(SHARES, np.float32).repeat(starts.rewards.shape[-1])[:, None], starts.rewards.device)
-    repeated = Examples(*(torch.cat([each] * len(SHARES), 2) for each in starts))
-    returns = imagination.play(repeated, lambda states: shares * act(states)).returns[:, 0]
-    returns = torch.unflatten(returns, 1, (len(SHARES), -1)) / imagination.horizon
-    gains = returns - returns[:, -1:]
-    counted = torch.where(gains > 0, MAX_GAIN * torch.tanh(gains / MAX_GAIN), gains).mean((0, 2))
-    return SHARES[int(counted.nan_to_num(-math.inf).argmax())]
+    """Return a correction's best of the `SHARES`, or 0. Gradients do not lead out of one whose rollouts all fail."""
+    counted = count_gains(imagination.compare(starts, act, *SHARES)[1]).nan_to_num(-math.inf)
+    return SHARES[int(counted.argmax())] if counted.max() >= 0 else 0.0
 
 
 def predict_gain(imagination: Imagination, starts: Examples, act: Callable[[Tensor], Tensor]) -> float:

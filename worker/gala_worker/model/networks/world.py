@@ -63,7 +63,7 @@ class Scales(NamedTuple):
 
 
 class World(nn.Module):
-    """The three ensembles and their units, which a ring averages along with the policy."""
+    """The four ensembles and their units, which a ring averages along with the policy."""
 
     value_offset: Tensor
     learned_steps: Tensor
@@ -73,7 +73,10 @@ class World(nn.Module):
         super().__init__()
         step_size = state_size + 2 * action_size
         self.dynamics = Ensemble(2 * step_size, state_size)
+        self.rewards = Ensemble(step_size + state_size, 1)
+        """The typical reward. A loss that ignores outliers learns its kinks from far fewer steps."""
         self.outcomes = Ensemble(step_size + state_size, 2)
+        """What the expected reward adds to that, and the termination."""
         self.values = Ensemble(state_size, 1)
         shapes = (state_size,), (2 * action_size,), (2 * action_size,), (), ()
         for name, shape in (*zip(Scales._fields, shapes, strict=True), ("value_offset", ()), ("learned_steps", ())):
@@ -100,7 +103,8 @@ class WorldPredictor:
     """The predictions of a `World`, for one gradient step."""
 
     def __init__(self, world: World, *, learns: bool) -> None:
-        self._dynamics, self._outcomes = (each.bind(learns=learns) for each in (world.dynamics, world.outcomes))
+        ensembles, self._learns = (world.dynamics, world.rewards, world.outcomes), learns
+        self._dynamics, self._rewards, self._outcomes = (each.bind(learns=learns) for each in ensembles)
         self.scales = scales = world.scales
         self._effort_map = -scales.effort_mean / scales.effort_size, 1 / scales.effort_size
 
@@ -113,11 +117,12 @@ class WorldPredictor:
         change = functional.hardtanh(self._dynamics(torch.cat((states, effort, *before), -1)), -MAX_CHANGE, MAX_CHANGE)
         return torch.addcmul(states, change, self.scales.change_size), Move(effort, change)
 
-    def judge(self, following: Tensor, move: Move) -> tuple[Tensor, Tensor]:
-        """Return asinh((expected reward - its mean) / its size), and the logit of a termination, both [E, N].
+    def judge(self, following: Tensor, move: Move) -> tuple[Tensor, Tensor, Tensor]:
+        """Return the expected and the typical reward as asinh((reward - mean) / size), and the logit of an end [E, N].
 
-        The arguments are results of `advance`, also in training. So both are expectations given a state and an action,
+        The arguments are results of `advance`, also in training. So expectations are given a state and an action,
         whatever chance does to the next state, and a terminal observation is not needed.
         """
-        rewards, logits = self._outcomes(torch.cat((following, *move), -1)).unbind(-1)
-        return rewards, logits + FIRST_END_LOGIT
+        inputs = torch.cat((following, *move), -1)
+        typical, (excess, logits) = self._rewards(inputs).squeeze(-1), self._outcomes(inputs).unbind(-1)
+        return excess + (typical.detach() if self._learns else typical), typical, logits + FIRST_END_LOGIT
