@@ -93,7 +93,7 @@ def test_the_final_model_is_the_learners_average(run: Run, lines: list[dict[str,
     card = finalized(run, lines)
     assert torch.allclose(final_vector(run), run.start + 0.25)
     assert card["averaged"] == [0, 1, 2]
-    assert [line["event"] for line in lines] == [
+    assert [line["event"] for line in lines if line["event"] != "playing"] == [  # that one comes by the clock
         "averaging",
         "evaluating",
         "evaluated",

@@ -23,9 +23,10 @@ import numpy.typing as npt
 from gala.errors import SimulatorError
 from gala.spec import Environment
 from gala_worker.environments.base import Episode, FinishedStep, Flags, Observations, Transition
+from gala_worker.environments.creation.lookup import find_spec
 from gala_worker.environments.creation.native import stack_rows
 from gala_worker.environments.creation.readiness import OnWait
-from gala_worker.environments.creation.registry import CLOSE_SECONDS, has_vector_entry
+from gala_worker.environments.creation.registry import CLOSE_SECONDS, has_vector_entry, prepare_start_method
 from gala_worker.environments.pool.calls import DECLARATION, CallHistory, describe_call
 from gala_worker.environments.pool.failures import ProcessFailure
 from gala_worker.environments.pool.journal import Journal
@@ -128,7 +129,10 @@ class PooledSimulators:
         self._steps, self._lengths = 0, set[int]()
         """The steps in lockstep since the reset, and the episodes' lengths, of which two are enough."""
         try:
-            make = partial(create, environment, raw=raw, resets_at_once=resets_at_once, keeps_last=keeps_last)
+            entry = None if ":" in environment.id or prepare_start_method() == "fork" else find_spec(environment.id)
+            make = partial(
+                create, environment, entry=entry, raw=raw, resets_at_once=resets_at_once, keeps_last=keeps_last
+            )
             for first, end in itertools.pairwise(num * index // count for index in range(count + 1)):
                 own = partial(make, import_seed + first, num=end - first, first_index=first_index + first)
                 self._supervisor.add(range(first, end), own, seed + first).start()

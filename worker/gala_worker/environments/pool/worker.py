@@ -25,6 +25,7 @@ import cloudpickle
 import gymnasium
 import numpy as np
 import threadpoolctl
+from gymnasium.envs.registration import EnvSpec
 
 from gala import names
 from gala.errors import describe_exception
@@ -142,8 +143,15 @@ def encode(command: Command, *arguments: Any) -> bytes:
     return request
 
 
-def create(environment: Environment, import_seed: int, *, seed: int, **options: Any) -> VectorSimulators:
-    """Create a process's simulators. Whatever its `seed`, the user's module draws the same numbers at its import."""
+def create(
+    environment: Environment, import_seed: int, *, seed: int, entry: EnvSpec | None = None, **options: Any
+) -> VectorSimulators:
+    """Create a process's simulators. Whatever its `seed`, the user's module draws the same numbers at its import.
+
+    A process that is no fork needs the `entry` that the learner's process may have registered.
+    """
+    if entry is not None:
+        gymnasium.registry.setdefault(entry.id, entry)
     has_vector_entry(environment, import_seed)
     return VectorSimulators(environment, seed=seed, **options)
 
