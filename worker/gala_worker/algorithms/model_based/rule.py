@@ -37,7 +37,7 @@ RAMP_STEPS: Final = 100
 """The policy's learning rate rises over its first gradient steps, while the model and the values know little."""
 CHECK_ROUNDS: Final = 4
 CHECK_STARTS: Final = 32
-"""The interval of the comparisons with the controller, and their rollouts for each member."""
+"""The interval at which a correction may be shrunk, and each member's rollouts in a comparison with the controller."""
 MODEL_RATE: Final = 2e-3
 SCRATCH_RATE: Final = 8e-3
 """The learning rate of the model and the values, with a controller and without. `learningRate` is the policy's.
@@ -155,15 +155,17 @@ class ModelBasedRule:
         else:
             self._pull = trust.compute_pull(float(held_out.max()), steps)
             self._noise = self._policy.initial_noise * float(np.exp(self._rng.uniform(*trust.LOG_LOUDNESS)))
-            if self._rounds % CHECK_ROUNDS == 1:
-                self._compare_with_controller(experience)
+            self._compare_with_controller(experience)
         self._policy.set_noise(self._noise)
 
     def _compare_with_controller(self, experience: Experience) -> None:
         """Shrink the correction if the model prefers that, and note the gain that it predicts for an episode."""
-        question = self._imagination, self._draw(CHECK_STARTS, length=1), self._policy.compute_means
-        self._actor.scale(self._policy.policy_head.parameters(), trust.choose_share(*question))
-        gain, positions = trust.predict_gain(*question), experience.buffer.steps.positions
+        act, positions = self._policy.compute_means, experience.buffer.steps.positions
+        if self._rounds % CHECK_ROUNDS == 1:
+            share = trust.choose_share(self._imagination, self._draw(CHECK_STARTS, length=1), act)
+            self._actor.scale(self._policy.policy_head.parameters(), share)
+        firsts = torch.arange(MEMBERS * CHECK_STARTS, device=self._policy.device).view(MEMBERS, -1)
+        gain = trust.predict_gain(self._imagination, self._examples.select(firsts, 1), act)
         episode_steps = len(positions) / max(1, int(np.count_nonzero(positions == 0)))
         self._fields["predictedGain"] = gain * episode_steps * float(self._world.scales.reward_size)
 
