@@ -69,6 +69,18 @@ def test_a_wrong_model_moves_the_correction_little_because_its_error_shows(monke
     assert error < 0.5 * train()[0]
 
 
+def test_a_correction_explores_in_quiet_rounds_and_in_loud_ones():
+    with VirtualRun(make_spec(300, gain=0.0)) as run:
+        run.train()
+        algorithm, policy, noises = run.learners[0].algorithm, run.learners[0].agent._acting.policy, []
+        policy.set_noise = noises.append
+        for _ in range(20):
+            algorithm.rule._begin_round(algorithm.experience)
+    factors = np.array(noises) / policy.initial_noise
+    assert 0.27 < factors.min() < 0.5
+    assert 2 < factors.max() < 3.33
+
+
 @pytest.mark.parametrize("factor", [float("inf"), 1e15])
 def test_a_gradient_that_explodes_costs_the_model_nothing_and_moves_the_policy_no_further(monkeypatch, factor):
     def train():

@@ -143,6 +143,20 @@ def test_a_rollouts_return_and_its_gradient_are_those_of_the_formula(case, in_fl
     assert slope[1].item() == pytest.approx((ends[0] - ends[1]) / 2e-5, rel=1e-3)
 
 
+def test_a_comparison_has_the_gains_of_separate_rollouts(case, in_float64):
+    imagined, starts, act = case.imagine(), case.make_examples(), case.policy.compute_means
+    played, gains = imagined.compare(starts, act, 1.0, 0.5)
+    whole, half, bare = (imagined.play(starts, lambda states, k=k: k * act(states)).returns for k in (1, 0.5, 0))
+    assert torch.allclose(played.returns, whole)
+    assert torch.allclose(gains, torch.stack((whole - bare, half - bare), 2)[:, 0] / imagined.horizon)
+    assert gains.abs().min() > 0
+
+
+def test_a_huge_gain_counts_little_and_a_loss_in_full():
+    gains = torch.tensor([0.01, 100, -100]).view(1, 3, 1)
+    assert trust.count_gains(gains).tolist() == pytest.approx([0.01, trust.MAX_GAIN, -100], rel=1e-3)
+
+
 def test_a_member_learns_nothing_from_its_held_out_steps(case):
     for gradient in case.differentiate(folds=torch.full_like(case.segments.folds, 2)):
         assert gradient.flatten(1).any(1).tolist() == [True, True, False, True]
@@ -171,6 +185,17 @@ def test_the_loss_of_rewards_is_least_at_their_mean_however_skewed(case):
         outcomes.biases[-1].data[..., 0] = fitting.compress_rewards(factor * rewards[1:].mean(), case.world.scales)
         slopes.append(case.differentiate(rewards=rewards, folds=case.segments.folds + MEMBERS)[1][0, 0, 0])
     assert slopes[0] < 0 < slopes[1]
+
+
+def test_a_rare_penalty_moves_the_expected_reward_but_not_the_typical_one(case):
+    rewards, world = torch.full_like(case.segments.rewards, 6), case.world
+    rewards[2, 5] = -2000
+    for each in world.parameters():
+        each.data.zero_()
+    examples = case.make_examples(rewards=rewards, folds=case.segments.folds + MEMBERS)
+    loss = fitting.compute_loss(world, examples, case.actuator)
+    typical, expected = torch.autograd.grad(loss, (world.rewards.biases[-1], world.outcomes.biases[-1]))
+    assert typical[0, 0, 0] < 0 < expected[0, 0, 0]  # the model predicts about 5 for both
 
 
 def test_an_untrained_model_has_the_error_1_and_an_exact_one_0(case):
