@@ -155,6 +155,7 @@ def test_a_comparison_has_the_gains_of_separate_rollouts(case, in_float64):
 def test_a_huge_gain_counts_little_and_a_loss_in_full():
     gains = torch.tensor([0.01, 100, -100]).view(1, 3, 1)
     assert trust.count_gains(gains).tolist() == pytest.approx([0.01, trust.MAX_GAIN, -100], rel=1e-3)
+    assert trust.count_gains(torch.full((4, 1, 8), 100.0)).item() > 90  # unless all gains are huge
 
 
 def test_a_member_learns_nothing_from_its_held_out_steps(case):
@@ -206,6 +207,16 @@ def test_an_untrained_model_has_the_error_1_and_an_exact_one_0(case):
     case.world.dynamics.biases[-1].data += 1
     drifting = case.make_examples(following=case.segments.states + case.world.scales.change_size)
     assert fitting.measure_errors(model, drifting)[0].tolist() == pytest.approx([0, 0], abs=1e-9)
+
+
+def test_the_true_mean_of_a_gamble_is_no_worse_than_an_untrained_model(case):
+    rewards = torch.full_like(case.segments.rewards, 5)
+    rewards[1:, 5] = 500
+    for each in case.world.parameters():
+        each.data.zero_()
+    case.world.outcomes.biases[-1].data[..., 0] = fitting.compress_rewards(rewards[1:].mean(), case.world.scales)
+    errors = fitting.measure_errors(WorldPredictor(case.world, learns=False), case.make_examples(rewards=rewards))
+    assert errors[1].tolist() == pytest.approx([1, 1], abs=0.03)
 
 
 def test_the_pull_rises_with_the_error_and_falls_with_the_steps():

@@ -146,12 +146,14 @@ def _predict_steps(model: WorldPredictor, examples: Examples) -> tuple[Tensor, .
 def measure_errors(model: WorldPredictor, examples: Examples) -> Tensor:
     """Return the errors [2, 2] of one step: of states and of rewards, each on held-out steps and on the others.
 
-    An error is the mean absolute one, as a share of that of an untrained model, which predicts no change and the mean.
+    An error is the mean absolute one, as a share of that of an untrained model, which predicts no change and always
+    the same reward. That is this model's mean, since with skewed rewards a correct mean errs more than the median.
     """
     following, outputs, *_ = _predict_steps(model, examples)
     size, rewards = model.scales.change_size, examples.rewards.asinh()
     of_states = [((each - examples.following) / size).abs().mean(-1) for each in (following, examples.states)]
-    pairs = torch.unflatten(torch.stack((*of_states, (outputs - rewards).abs(), rewards.abs())), 0, (2, 1, 2))
+    of_rewards = [(each - rewards).abs() for each in (outputs, outputs.mean())]
+    pairs = torch.unflatten(torch.stack((*of_states, *of_rewards)), 0, (2, 1, 2))
     counts = torch.stack((examples.has_following, examples.exists))[:, None]
     counts = counts & torch.stack((examples.is_held_out, ~examples.is_held_out))
     errors, untrained = (pairs * counts[:, :, None]).flatten(3).sum(-1).unbind(-1)

@@ -17,8 +17,8 @@ ERROR_PULL: Final = 30.0
 MAX_ERROR: Final = 3.0
 SHARES: Final = (1.0, 0.7, 0.3)
 MAX_GAIN: Final = 0.5
-"""The most that a rollout's gain over the controller counts, in reward sizes for each step. Losses count in full. A
-huge gain is usually a disaster of the controller that only the model has seen, or one that only the model averts."""
+"""The most that a rollout's gain over the controller counts, in reward sizes for each step, unless twice the lower
+quartile is more, as with a poor controller. Losses count in full. A few huge gains are usually the model's errors."""
 OVERFIT: Final = 1.3
 """The ratio of the error on held-out steps to that on the others, above which the weight decay rises."""
 DECAY_RANGE: Final = (2e-5, 2e-3)
@@ -28,7 +28,7 @@ LOG_LOUDNESS: Final = (-1.3, 1.2)
 the controller. Without loud ones it cannot tell a correction's effects from those of the states that it answers."""
 LAST_NOISE: Final = 0.3
 NOISE_STEPS: Final = 4000
-FREEDOM_STEPS: Final = 3000
+FREEDOM_STEPS: Final = 2000
 """Without a controller, the range of the policy's means widens over these steps. A mean would otherwise run to a bound
 for the rewards that the model learns first, and from there its noise would not reach the others."""
 
@@ -46,7 +46,8 @@ def compute_pull(error: float, steps: float) -> float:
 
 def count_gains(gains: Tensor) -> Tensor:
     """Return what a correction's gains [E, K, N] from `Imagination.compare` count, for each share [K]."""
-    return torch.where(gains > 0, MAX_GAIN * torch.tanh(gains / MAX_GAIN), gains).mean((0, 2))
+    most = (2 * gains.detach()[:, 0].quantile(0.25)).clamp(min=MAX_GAIN)
+    return torch.where(gains > 0, most * torch.tanh(gains / most), gains).mean((0, 2))
 
 
 def choose_share(imagination: Imagination, starts: Examples, act: Callable[[Tensor], Tensor]) -> float:
