@@ -2,6 +2,7 @@
 
 import importlib
 import json
+import subprocess
 import sys
 
 import numpy as np
@@ -188,3 +189,29 @@ def test_loading_and_evaluating_warn_only_of_another_controller(install, tmp_pat
         gala.load(folder, env)
     assert "mill.GAIN changed" in evaluate_as_json(folder, capsys)[1]
     assert "mill.GAIN changed" in finalize.finalize(folder)["notices"][0]
+
+
+SCRIPT = """
+import warnings
+
+import gala
+
+
+class Still:
+    def __call__(self, observation):
+        return [0.0]
+
+
+environment = {"id": "Pendulum-v1", "controller": {"id": Still, "correction": True}}
+run = gala.train(environment=environment, total_steps=16, evaluation={"episodes": 1}, progress=False)
+with warnings.catch_warnings(action="error", category=UserWarning):
+    gala.load(run.path)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+def test_the_script_that_has_trained_on_its_class_loads_without_a_warning(tmp_path):
+    (tmp_path / "train.py").write_text(SCRIPT)
+    done = subprocess.run([sys.executable, "train.py"], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr

@@ -219,6 +219,16 @@ def test_the_true_mean_of_a_gamble_is_no_worse_than_an_untrained_model(case):
     assert errors[1].tolist() == pytest.approx([1, 1], abs=0.03)
 
 
+@pytest.mark.parametrize(("rewarded", "size"), [(1, 1.5), (2, 1.5), (0, 0)])
+def test_the_unit_of_sparse_rewards_does_not_fall_with_their_share(case, rewarded, size):
+    rewards = torch.zeros_like(case.segments.rewards)
+    rewards[:, :rewarded] = 3
+    for each in case.world.scales:
+        each.zero_()
+    fitting.follow_scales(case.world, case.segments._replace(rewards=rewards), case.actuator)
+    assert case.world.scales.reward_size.item() == pytest.approx(size)
+
+
 def test_the_pull_rises_with_the_error_and_falls_with_the_steps():
     assert trust.compute_pull(0.0, 2000) == 5
     assert trust.compute_pull(1.0, 2000) == 20

@@ -16,7 +16,7 @@ import numpy as np
 from gala.pickled import code_file
 from gala.pickled._originals import Copy
 
-_UNSTABLE: Final = {"__firstlineno__", "__slotnames__", "__doc__", "_abc_impl"}
+_UNSTABLE: Final = {"__firstlineno__", "__slotnames__", "__doc__", "_abc_impl", "__dict__", "__weakref__"}
 """Attributes of a class that tell nothing of its behaviour, and may differ between processes."""
 
 
