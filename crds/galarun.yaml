@@ -1332,7 +1332,8 @@ spec:
                     default: false
                   initialLogStd:
                     description: 'Natural logarithm of the initial standard deviation of Box actions, on a scale where their
-                      bounds are -1 and 1: -2 gives 0.14. With stateDependentExploration, that of each noise weight.'
+                      bounds are -1 and 1: -2 gives 0.14, and a correction gets about a twelfth of that. With stateDependentExploration,
+                      that of each noise weight.'
                     type: number
                     default: 0.0
                     minimum: -20

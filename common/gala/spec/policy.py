@@ -163,7 +163,8 @@ class Policy(Section):
     initial_log_std: Annotated[Number, Field(ge=-20, le=5)] = Field(
         default=0.0,
         description="Natural logarithm of the initial standard deviation of Box actions, on a scale where their bounds"
-        " are -1 and 1: -2 gives 0.14. With stateDependentExploration, that of each noise weight.",
+        " are -1 and 1: -2 gives 0.14, and a correction gets about a twelfth of that. With stateDependentExploration,"
+        " that of each noise weight.",
     )
     state_dependent_exploration: StateDependentExploration | None = Field(
         default=None,

@@ -31,6 +31,9 @@ ROUND_STEPS: Final = 16
 ROUND_SEGMENTS: Final = 2048
 """The gradient steps of a round, and the segments from which they draw."""
 FITS: Final = 5
+SCRATCH_FITS: Final = 3
+"""The model's steps in a gradient step, with a controller and without. A new policy must find its way while the model
+is still smooth, since a sharp choice has no slope."""
 STARTS: Final = 16
 """The imagined rollouts of each member in a gradient step."""
 RAMP_STEPS: Final = 100
@@ -95,11 +98,12 @@ class ModelBasedRule:
         self._fields["valueLoss"] = self._values.queue_step(value_loss, model_rate, MAX_MODEL_NORM)
 
     def _fit_model(self, rate: float) -> None:
-        for _ in range(FITS):
+        fits = SCRATCH_FITS if self._actuator.reach is None else FITS
+        for _ in range(fits):
             loss = partial(fitting.compute_loss, self._world, self._draw(self._fit_segments), self._actuator)
             self._model.queue_step(loss, rate, MAX_MODEL_NORM)
         for ensemble, decay in zip(self._fitted, self._decays[[0, 1, 1]].tolist(), strict=True):
-            self._model.scale((*ensemble.hidden, ensemble.head), (1 - decay) ** FITS)
+            self._model.scale((*ensemble.hidden, ensemble.head), (1 - decay) ** fits)
 
     def _improve_policy(self, rate: float) -> imagination.Imagined:
         starts, played = self._draw(STARTS, length=1), []
