@@ -3,19 +3,19 @@
 #   docker build --target operator -t gala-operator .
 #
 # The worker image has one of three builds of torch. Pass both arguments: the suffix in TORCH selects the build.
-# CUDA 13.0 (NVIDIA driver 580 or newer; Turing to Blackwell GPUs):
+# CUDA 13.2 (NVIDIA driver 580 or newer; Turing to Blackwell GPUs):
 #   docker build --target worker -t gala-worker .
 # CUDA 12.6 (driver 525 or newer; Maxwell to Hopper GPUs, V100 included):
 #   docker build --target worker -t gala-worker:cu126 \
-#     --build-arg TORCH_INDEX=https://download.pytorch.org/whl/cu126 --build-arg TORCH=torch==2.13.0+cu126 .
+#     --build-arg TORCH_INDEX=https://download.pytorch.org/whl/cu126 --build-arg TORCH=torch==2.16.0+cu126 .
 # CPU only:
 #   docker build --target worker -t gala-worker:cpu \
-#     --build-arg TORCH_INDEX=https://download.pytorch.org/whl/cpu --build-arg TORCH=torch==2.13.0+cpu .
+#     --build-arg TORCH_INDEX=https://download.pytorch.org/whl/cpu --build-arg TORCH=torch==2.16.0+cpu .
 #
-# Python packages are installed from the lock files in locks/, which are for Python 3.11; pip checks every hash.
+# Python packages are installed from the lock files in locks/, which are for Python 3.14; pip checks every hash.
 # They list all dependencies, and with --no-deps an older pip does not take one with extras for unpinned.
-# For a reproducible build pin the base too: --build-arg BASE_IMAGE=python:3.11-slim-bookworm@sha256:...
-ARG BASE_IMAGE=python:3.11-slim-bookworm
+# For a reproducible build pin the base too: --build-arg BASE_IMAGE=python:3.14-slim-bookworm@sha256:...
+ARG BASE_IMAGE=python:3.14-slim-bookworm
 
 # An empty virtual environment. Only wheels go into it: a source package would be built with tools that no lock names.
 FROM ${BASE_IMAGE} AS environment
@@ -38,7 +38,7 @@ RUN python -m pip --python /opt/gala/bin/python install --no-deps --require-hash
 
 FROM environment AS worker-packages
 # PyPI's torch for Linux includes CUDA. PyTorch's indexes have the builds for CPUs and for other CUDA versions.
-ARG TORCH=torch==2.13.0
+ARG TORCH=torch==2.16.0
 ARG TORCH_INDEX=
 COPY locks/torch-*.txt /locks/
 # Removing torch's C++ headers, tests and tools, which are not needed at run time, saves 190 MB.
@@ -65,7 +65,7 @@ ENV PATH=/opt/gala/bin:/usr/local/bin:/usr/bin:/bin \
 WORKDIR /tmp
 USER 65532:65532
 LABEL org.opencontainers.image.vendor="GALA" \
-      org.opencontainers.image.base.name="python:3.11-slim-bookworm"
+      org.opencontainers.image.base.name="python:3.14-slim-bookworm"
 
 # The packages are copied, not installed from a mount: buildah reuses the cached layer of such an installation even if
 # the mount's content has changed.

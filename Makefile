@@ -1,18 +1,19 @@
-# Two commands do everything on a fresh machine with Python 3.11 or newer: `make run` and `make test`.
+# Two commands do everything on a fresh machine with the Python of .python-version: `make run` and `make test`.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
-PYTHON ?= $(firstword $(foreach p,python3.11 python3.12 python3.13 python3,$(shell command -v $(p))))
+PYTHON_VERSION := $(file < .python-version)
+PYTHON ?= python$(PYTHON_VERSION)
 VENV ?= .venv
 BIN := $(VENV)/bin
 FILE ?= examples/quickstart.yaml
 VERSION = $(shell sed -nE 's/^version = "([^"]+)".*/\1/p' pyproject.toml)
 # Development and CI pin torch: every machine then tests the same kernels.
-TORCH ?= torch==2.13.0
+TORCH ?= torch==2.16.0
 # The generator of common/gala/wire: the oldest with wheels for Python 3.14. Its output sets the minimum versions in pyproject.toml.
 PROTOC := grpcio-tools==1.75.1
 # The resolver that writes the images' lock files.
-UV := uv==0.13.15
+UV := uv==0.14.1
 # The experiments of the paper's figures, the shortest first.
 PAPER := gradient-correlation throughput epsilon-ball curves convergence
 # Test files that run in parallel. Fewer than one per core on large machines: a test of a real run starts up to six processes.
@@ -30,9 +31,8 @@ help: ## print this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## */\t/' | expand -t 22
 
 $(BIN)/python:
-	@test -n "$(PYTHON)" || { echo "GALA needs Python 3.11 or newer: apt-get install python3 python3-venv"; exit 2; }
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "GALA needs Python 3.11 or newer, $(PYTHON) is older: make PYTHON=/path/to/python3.11"; exit 2; }
-	@$(PYTHON) -m venv $(VENV) || { echo "Python's venv module is missing: apt-get install python3-venv"; exit 2; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' || { echo "GALA needs Python $(PYTHON_VERSION): make PYTHON=/path/to/python$(PYTHON_VERSION)"; exit 2; }
+	@$(PYTHON) -m venv $(VENV) || { echo "Python's venv module is missing: apt-get install python$(PYTHON_VERSION)-venv"; exit 2; }
 
 $(VENV)/installed-run: pyproject.toml | $(BIN)/python
 	$(BIN)/python -m pip install --quiet "$(TORCH)"
@@ -48,7 +48,10 @@ $(VENV)/installed-dev: pyproject.toml | $(BIN)/python
 	$(BIN)/python -W ignore -m compileall -qq -j 0 -x 'site-packages/($(RARELY_IMPORTED))/' $(VENV)/lib || true
 	@touch $@ $(VENV)/installed-run
 
+# Box2D has no wheel for this Python. Its build needs a C++ compiler, and a swig that pip's isolation would hide.
 $(VENV)/installed-integrations: $(VENV)/installed-dev
+	$(BIN)/python -m pip install --quiet --no-cache-dir swig setuptools
+	PATH="$(abspath $(BIN)):$$PATH" $(BIN)/python -m pip install --quiet --no-cache-dir --no-build-isolation box2d-py
 	$(BIN)/python -m pip install --quiet --no-cache-dir --no-compile -e '.[dev-integrations]'
 	@touch $@
 

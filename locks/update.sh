@@ -12,7 +12,7 @@ options=("$@")
 
 lock() { # NAME INPUT_OR_OPTION...
 	uv pip compile --quiet --generate-hashes --only-binary :all: --no-annotate --custom-compile-command 'make lock' \
-		--python-version 3.11 --python-platform x86_64-manylinux_2_36 --output-file "locks/$1.txt" "${@:2}" "${options[@]}"
+		--python-version "$(cat .python-version)" --python-platform x86_64-manylinux_2_36 --output-file "locks/$1.txt" "${@:2}" "${options[@]}"
 }
 
 python3 -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["build-system"]["requires"], sep="\n")' |

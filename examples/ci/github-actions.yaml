@@ -26,7 +26,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.12"
+          python-version: "3.14"
       - name: Install the command line
         run: pip install "gala-rl[cluster,report] @ ${GALA_SOURCE:?set the repository variable GALA_SOURCE}"
         env:

@@ -8,6 +8,8 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from gala.code.pod_checks import IMAGE_MARKERS
+
 ROOT = Path(__file__).parents[2]
 PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 DOCKERFILE = (ROOT / "Dockerfile").read_text()
@@ -58,10 +60,15 @@ def test_the_worker_is_locked_with_each_build_of_torch(torch_lock):
     assert find_unsatisfied(requirements, worker | torch) == [], "run `make lock`"
 
 
-def test_the_torch_of_development_is_locked_for_cuda_and_for_cpus():
+def test_the_torch_of_development_is_that_of_the_image_and_locked():
     assert f"ARG TORCH=torch=={TORCH}\n" in DOCKERFILE
-    assert f"torch=torch=={TORCH}+cpu\n" in (ROOT / "tests/cluster/node/images/gala.sh").read_text()
-    assert {f"torch-{TORCH}", f"torch-{TORCH}+cpu"} <= set(TORCH_LOCKS)
+    assert f"torch-{TORCH}" in TORCH_LOCKS
+
+
+def test_the_images_have_the_python_of_development():
+    version = (ROOT / ".python-version").read_text().strip()
+    assert PYPROJECT["project"]["requires-python"] == f">={version}"
+    assert set(re.findall(r"python:([\d.]+)-slim", DOCKERFILE)) == {version} == {IMAGE_MARKERS["python_version"]}
 
 
 def test_the_dockerfile_checks_hashes_whenever_it_uses_an_index():

@@ -33,8 +33,8 @@ IMAGE_MARKERS: Final = {
     "platform_system": "Linux",
     "implementation_name": "cpython",
     "platform_python_implementation": "CPython",
-    "python_version": "3.11",
-    "python_full_version": "3.11.99",
+    "python_version": "3.14",
+    "python_full_version": "3.14.99",
 }
 """The values of environment markers in that image, whatever machine submits the run."""
 _OWN_IMAGE: Final = "name an image that has it in spec.worker.image"

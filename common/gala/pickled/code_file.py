@@ -1,7 +1,7 @@
 """code.pkl: classes and functions that a run needs and that no other process can import, such as a notebook's.
 
 `gala.train` pickles them by value into the run's folder, and the spec names them `gala.pickled:Name`. The file is one
-line, `gala-code/1 Python 3.11`, followed by a pickled list of (names, pickled dict of objects). Reading it runs code.
+line, `gala-code/1 Python 3.14`, followed by a pickled list of (names, pickled dict of objects). Reading it runs code.
 """
 
 from __future__ import annotations

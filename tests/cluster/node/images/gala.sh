@@ -5,7 +5,7 @@
 #     gala.sh --stock      and adds them to the stock, for nodes that start later
 #     gala.sh --names      prints the names of the images built last
 # The key is a hash of the image's inputs, so an existing image is not built again and different
-# code never shares a tag. torch is the CPU build.
+# code never shares a tag.
 set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/../env.sh"
 latest=$GALA_CACHE/images-built # the names of those built last, for deploy.sh
@@ -21,10 +21,9 @@ content() { # PATH...: a hash of the files' names and contents
 	find "$@" -type f ! -name '*.pyc' -print0 | sort -z | xargs -0 sha256sum | sha256sum
 }
 common=(Dockerfile .dockerignore pyproject.toml locks common examples tests/cluster/node/images/base.sh)
-torch=torch==2.13.0+cpu
 # The tag begins with a letter, because helm's --set reads an all-digit hash as a number.
 operator=localhost/gala-operator:of-$(content "${common[@]}" operator | cut -c1-12)
-worker=localhost/gala-worker:of-$({ content "${common[@]}" worker; echo "$torch"; } | sha256sum | cut -c1-12)
+worker=localhost/gala-worker:of-$(content "${common[@]}" worker | cut -c1-12)
 mkdir -p "$GALA_CACHE"
 exec 9>"$GALA_CACHE/.images-lock"
 flock 9
@@ -59,12 +58,7 @@ build() { # NAME TARGET OPTION...
 }
 [ -e "$CONTAINERS_STORAGE_CONF" ] || "$GALA_HOME/images/base.sh"
 build "$operator" operator
-if ! buildah inspect --type image "$worker" >/dev/null 2>&1; then
-	# The CPU build of torch comes from PyTorch's index, unless the host's pip configuration already finds it.
-	index=https://download.pytorch.org/whl/cpu
-	if "$GALA_PYTHON" -m pip install -q --dry-run --no-deps --ignore-installed "$torch" >/dev/null 2>&1; then index=; fi
-	build "$worker" worker --build-arg "TORCH=$torch" --build-arg "TORCH_INDEX=$index"
-fi
+build "$worker" worker
 [ "${1:-}" != --stock ] || "$GALA_HOME/load-image.sh" --stock "$operator" "$worker" >&2
 flock -u 9 # several nodes may load them at once
 if [ "${1:-}" = --load ]; then
