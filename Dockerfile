@@ -5,9 +5,9 @@
 # The worker image has one of three builds of torch. Pass both arguments: the suffix in TORCH selects the build.
 # CUDA 13.2 (NVIDIA driver 580 or newer; Turing to Blackwell GPUs):
 #   docker build --target worker -t gala-worker .
-# CUDA 12.6 (driver 525 or newer; Maxwell to Hopper GPUs, V100 included):
+# CUDA 12.6 (driver 525 or newer; Maxwell to Hopper GPUs, V100 included), which ends with torch 2.14:
 #   docker build --target worker -t gala-worker:cu126 \
-#     --build-arg TORCH_INDEX=https://download.pytorch.org/whl/cu126 --build-arg TORCH=torch==2.16.0+cu126 .
+#     --build-arg TORCH_INDEX=https://download.pytorch.org/whl/cu126 --build-arg TORCH=torch==2.14.1+cu126 .
 # CPU only:
 #   docker build --target worker -t gala-worker:cpu \
 #     --build-arg TORCH_INDEX=https://download.pytorch.org/whl/cpu --build-arg TORCH=torch==2.16.0+cpu .

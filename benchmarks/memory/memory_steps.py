@@ -67,7 +67,7 @@ CONTENDERS: Final[dict[str, dict[str, Any]]] = {
 
 Act = Callable[[Any, Any], tuple[Any, Any]]
 """Maps observations [B, D] and a state, which is None at the start, to greedy actions [B] and the next state."""
-Training = Generator[tuple[int, Act], None, None]
+Training = Generator[tuple[int, Act]]
 """Yields the steps so far and the policy, whenever it is to be scored."""
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import fcntl
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 
 class Named(Protocol):
@@ -16,10 +16,7 @@ class Named(Protocol):
         """The name of the run's folder."""
 
 
-Run = TypeVar("Run", bound=Named)
-
-
-def lock_due_runs(list_due: Callable[[], Iterable[Run]], output: Path) -> Iterator[Run]:
+def lock_due_runs[Run: Named](list_due: Callable[[], Iterable[Run]], output: Path) -> Iterator[Run]:
     """Yield the first due run that no other copy has locked in `output`, and lock it until the next is asked for."""
     output.mkdir(parents=True, exist_ok=True)
     while True:

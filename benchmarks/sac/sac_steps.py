@@ -53,7 +53,7 @@ TEST_SEEDS: Final = range(1000, 1005)
 
 Act = Callable[[Any], Any]
 """Maps observations [B, D] to greedy actions [B, A]."""
-Training = Generator[tuple[int, Act], None, None]
+Training = Generator[tuple[int, Act]]
 """Yields the steps so far and the policy, whenever it is to be scored."""
 
 

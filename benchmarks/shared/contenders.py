@@ -122,7 +122,7 @@ class Contender:
         while True:
             self.check_running(deadline)
             found = [reading for file in self._records if (reading := _read_newest(file))]
-            if len(found) == len(self._records) and (old is None or all(map(Reading.__ne__, found, old))):
+            if len(found) == len(self._records) and (old is None or all(map(Reading.__ne__, found, old, strict=False))):
                 return found
             time.sleep(0.05)
 

@@ -190,7 +190,11 @@ class Turns:
     def rates(self) -> list[float]:
         """Return the steps per second of running time between consecutive turns, summed over the learners."""
         pairs = zip(self._readings, self._readings[1:], strict=False)
-        rates = [self._rate(before, after) for before, after in pairs if all(map(Reading.__ne__, before, after))]
+        rates = [
+            self._rate(before, after)
+            for before, after in pairs
+            if all(map(Reading.__ne__, before, after, strict=False))
+        ]
         return rates or [self.rate()]
 
     def rate(self) -> float:

@@ -6,14 +6,11 @@ It may not read a run's Secret, so it cannot check the pod's certificate. A toke
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import aiohttp
 
-T = TypeVar("T")
 
-
-async def ask_pod(ask: Callable[[str], Awaitable[T]], url: str, *, uses_https: bool) -> T:
+async def ask_pod[T](ask: Callable[[str], Awaitable[T]], url: str, *, uses_https: bool) -> T:
     """Call `ask` with the `http://` URL, under TLS if the run `uses_https` and the pod's image speaks it."""
     if uses_https:
         try:

@@ -15,7 +15,7 @@ import logging
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import aiohttp
 
@@ -35,7 +35,6 @@ from gala_operator.pod_requests import ask_pod
 
 log = logging.getLogger(__name__)
 
-_Target = TypeVar("_Target")
 
 SAMPLE: Final = 4
 """Learners of a run that are polled in a normal cycle."""
@@ -285,7 +284,7 @@ class Poller:
             outcome = "refused"
         except http_client.TooLargeError:
             outcome = "too-large"
-        except (aiohttp.ClientError, OSError):  # OSError includes TimeoutError
+        except aiohttp.ClientError, OSError:  # OSError includes TimeoutError
             outcome = "no-answer"
         else:
             answer = json_object(bytes(body))
@@ -329,7 +328,7 @@ def _can_answer(pod: ObservedPod, run: RunObject) -> bool:
     return pod.run_uid == run.identity and pod.phase == "Running" and not pod.deleting and pod.ip is not None
 
 
-def _select_round_robin(learners: list[_Target], count: int, turn: int) -> list[_Target]:
+def _select_round_robin[Target](learners: list[Target], count: int, turn: int) -> list[Target]:
     if len(learners) <= count:
         return list(learners)
     start = turn * count % len(learners)

@@ -13,15 +13,14 @@ import enum
 import logging
 import random
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from gala.errors import GalaError
 
 log = logging.getLogger(__name__)
 
-K = TypeVar("K", bound=Hashable)
 
-Handler = Callable[[K], Awaitable[float | None]]
+type Handler[K] = Callable[[K], Awaitable[float | None]]
 """Processes a key. Returns a requeue delay in seconds, or None for no requeue."""
 
 FIRST_BACK_OFF_SECONDS: Final = 0.25
@@ -38,7 +37,7 @@ class _Urgency(enum.IntEnum):
     ROUTINE = 2
 
 
-class WorkQueue(Generic[K]):
+class WorkQueue[K: Hashable]:
     """A de-duplicating priority queue that serialises work per key."""
 
     def __init__(self, *, waited: Callable[[float], None] = lambda seconds: None) -> None:

@@ -46,7 +46,7 @@ def test_an_experiment_fills_the_cluster_survives_an_interrupt_and_is_fetched_wh
     (tmp_path / "poles.yaml").write_text(yaml.safe_dump(EXPERIMENT))
     log, folder = tmp_path / "first.txt", tmp_path / "runs/poles"
 
-    def start_command(log: Path) -> "subprocess.Popen[bytes]":
+    def start_command(log: Path) -> subprocess.Popen[bytes]:
         command = [sys.executable, "-P", "-m", "gala", "experiment", "poles.yaml", "--cluster", "-n", namespace.name]
         with log.open("wb") as file:
             return subprocess.Popen(command, stdout=file, stderr=file, cwd=tmp_path, env=namespace.cluster.environment)

@@ -22,6 +22,6 @@ def test_the_documented_build_arguments_exclude_the_default_build_of_torch():
     default = re.findall(r"^ARG TORCH=torch==(\S+)", DOCKERFILE, re.MULTILINE)[0]
     documented = dict(re.findall(r"TORCH_INDEX=\S+/whl/(\w+) --build-arg TORCH=(\S+)", DOCKERFILE))
     assert documented.keys() == {"cu126", "cpu"}
-    builds = [default, f"{default}+cpu", f"{default}+cu126", f"{default}+cu130"]
-    for index, requirement in documented.items():
-        assert list(Requirement(requirement).specifier.filter(builds)) == [f"{default}+{index}"]
+    for index, version in {"cpu": default, "cu126": "2.14.1"}.items():  # no later torch is built for CUDA 12
+        builds = [version, f"{version}+cpu", f"{version}+cu126", f"{version}+cu130"]
+        assert list(Requirement(documented[index]).specifier.filter(builds)) == [f"{version}+{index}"]

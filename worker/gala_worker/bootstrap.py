@@ -18,7 +18,7 @@ import tempfile
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import tenacity
 from humanize import naturalsize
@@ -45,8 +45,6 @@ OUTAGE_SECONDS: Final = SETUP_SECONDS - 120
 """No attempt begins later than this after the start, so that the pod ends with the outage as its last line."""
 MAX_BACKOFF_SECONDS: Final = 60.0
 POLL_SECONDS: Final = 2.0
-
-_Result = TypeVar("_Result")
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -101,7 +99,7 @@ def set_up(plan_file: Path, output_dir: Path, mount: Path) -> dict[str, str]:
     )
 
 
-def _outlast_outages(action: Callable[[], _Result], awaited: str, deadline: float) -> _Result:
+def _outlast_outages[Result](action: Callable[[], Result], awaited: str, deadline: float) -> Result:
     """Call `action` until it meets no outage. At the monotonic time `deadline`, raise the outage's error."""
 
     def report(state: tenacity.RetryCallState) -> None:

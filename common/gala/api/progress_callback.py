@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from typing import TypeVar
 
 from gala.errors import UsageError
 
-_Run = TypeVar("_Run")
 
-
-def prepare_callback(caller: str, callback: Callable[[_Run], object] | None) -> Callable[[_Run], None] | None:
+def prepare_callback[Run](caller: str, callback: Callable[[Run], object] | None) -> Callable[[Run], None] | None:
     """Return a function that calls `callback`, and warns once if it returns False, as Stable-Baselines3's do to stop.
 
     Raises: UsageError if it is not callable.
@@ -25,7 +22,7 @@ def prepare_callback(caller: str, callback: Callable[[_Run], object] | None) -> 
         warn(f"{caller}: the callback {callback.__name__} is called with the run, and its methods are not; {remedy}")
     has_warned = False
 
-    def call(run: _Run) -> None:
+    def call(run: Run) -> None:
         nonlocal has_warned
         result = callback(run)
         if type(result).__name__ == "bool" and not result and not has_warned:  # NumPy's bool has this name too

@@ -169,7 +169,7 @@ def is_copy(data: bytes, folder: Path) -> bool:
     try:
         with gzip.GzipFile(fileobj=io.BytesIO(data)) as file:
             tar.read_files(file, compare, max_bytes=MAX_BYTES, max_files=MAX_FILES)
-    except (OSError, tar.ArchiveError):
+    except OSError, tar.ArchiveError:
         return False
     return all(matches)
 

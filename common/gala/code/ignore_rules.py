@@ -143,7 +143,7 @@ def _read(file: Path, base: Path, source: str) -> list[IgnoreRule]:
         try:
             # A leading slash keeps pathspec from reading `#` or `!` again; names alone are matched at any depth here.
             compiled = list(GitIgnoreSpec.from_lines(["/" + pattern.removeprefix("/")]).patterns)
-        except (ValueError, re.error):  # git skips an invalid pattern too
+        except ValueError, re.error:  # git skips an invalid pattern too
             continue
         if not compiled or (regex := getattr(compiled[0], "regex", None)) is None:
             continue

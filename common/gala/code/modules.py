@@ -51,7 +51,7 @@ def find_import_folder(module: str) -> Path | None:
     """Return the folder that this interpreter would import a module from, or None. Nothing is imported."""
     try:
         found = importlib.util.find_spec(module.partition(".")[0])
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         return None
     places = [] if found is None else found.submodule_search_locations or filter(None, [found.origin])
     folders = (Path(os.path.realpath(Path(place).parent)) for place in places)
@@ -120,5 +120,5 @@ def _parse(file: Path) -> ast.Module:
     try:
         with warnings.catch_warnings(action="ignore"):  # such as an invalid escape sequence
             return ast.parse(file.read_bytes())
-    except (SyntaxError, ValueError, RecursionError):  # the learner reports it, and its Python may be another version
+    except SyntaxError, ValueError, RecursionError:  # the learner reports it, and its Python may be another version
         return ast.Module(body=[], type_ignores=[])

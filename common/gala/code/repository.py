@@ -32,7 +32,7 @@ class Repository:
             folder /= os.fsdecode(common.read_bytes()).strip()
         try:
             named = self._run("config", "--path", "--get", "core.excludesFile").strip()
-        except (OSError, subprocess.SubprocessError):  # also if it is not set
+        except OSError, subprocess.SubprocessError:  # also if it is not set
             named = ""
         home = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")  # noqa: PTH111 - never raises
         return [self.top / named if named else Path(home, "git", "ignore"), folder / "info" / "exclude"]

@@ -75,7 +75,7 @@ class RequirementLine:
 
         try:
             return not self.marker or Marker(self.marker).evaluate(environment)
-        except (ValueError, KeyError):  # pip reports an invalid marker
+        except ValueError, KeyError:  # pip reports an invalid marker
             return True
 
     def render(self, folder: Path) -> str:

@@ -119,7 +119,7 @@ def _read_file(path: Path) -> dict[str, Any]:
     """Return the checked content of a conventions.json, or an empty dict if there is no such file."""
     try:
         document = safe_json.json_object(path.read_bytes()) or {}
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return {}
     except OSError as error:
         raise UsageError(f"cannot read {path}: {error.strerror}") from error

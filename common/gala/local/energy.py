@@ -56,7 +56,7 @@ class Rapl:
         """Return the joules since the last call, or None if a counter has become unreadable."""
         try:
             before, self._last = self._last, self._read()
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         # A counter wraps at its range. That takes minutes to hours under load, so at most once between reads.
         return sum(now - before[it] + self._ranges[it] * (now < before[it]) for it, now in self._last.items()) / 1e6

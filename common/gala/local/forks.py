@@ -118,7 +118,7 @@ class ForkServer(GuardedProcess):
                 with contextlib.suppress(OSError):  # a full disk
                     os.write(log.fileno(), self.log_tail().encode())  # the imports' warnings belong in every log
                 reply.send(b".")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             self.close()
             return None
         return Fork(pid)

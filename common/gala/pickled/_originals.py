@@ -39,7 +39,7 @@ class _OriginalClass:
 
     def __get__(self, instance: object, owner: type) -> type:
         caller = sys._getframe(1)
-        is_spelled_out = dis.opname[caller.f_code.co_code[caller.f_lasti]] in ("LOAD_ATTR", "LOAD_METHOD")
+        is_spelled_out = dis.opname[caller.f_code.co_code[caller.f_lasti]] == "LOAD_ATTR"
         module = caller.f_globals.get("__name__")
         needs_original = caller.f_code.co_name == "__eq__" or module in ("pickle", "functools")
         if keeps_copies(caller) or (is_spelled_out and not needs_original):

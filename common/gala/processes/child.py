@@ -23,7 +23,7 @@ from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 from multiprocessing.reduction import ForkingPickler
 from pathlib import Path
-from typing import Any, Final, NoReturn, TypeAlias, TypeVar
+from typing import Any, Final, NoReturn
 
 from gala.errors import describe_exception
 from gala.processes import descendants
@@ -33,8 +33,7 @@ POLL_SECONDS: Final = 0.1
 CLOSE_SECONDS: Final = 25.0
 """Time for a child to close its simulator and exit before it is killed."""
 
-T = TypeVar("T")
-_Pipe: TypeAlias = "Connection[Any, Any]"
+type _Pipe = Connection[Any, Any]
 
 _parent: _Pipe
 """In a child, its end of the connection."""
@@ -113,7 +112,7 @@ class Child:
             self.send(request)
 
     @classmethod
-    def call(cls, function: Callable[..., T], *arguments: object, timeout_seconds: float, **options: Any) -> T:
+    def call[T](cls, function: Callable[..., T], *arguments: object, timeout_seconds: float, **options: Any) -> T:
         """Return the result of the function in a new child, which has then ended. See `__init__` and `receive`."""
         with closing(cls(function, *arguments, **options)) as child:
             result: T = child.receive(timeout_seconds)
@@ -142,7 +141,7 @@ class Child:
             code, polls = self.exit_code, polls + 1  # its descendants may keep the connection open after its death
             try:
                 content = self._connection.recv_bytes() if self._connection.poll(POLL_SECONDS * (code is None)) else b""
-            except (EOFError, OSError):
+            except EOFError, OSError:
                 content = b""
                 time.sleep(POLL_SECONDS * (code is None))
             if content:
@@ -239,7 +238,7 @@ def receive_from_parent() -> Any:
     """In a child, return the next message. If the parent has closed the connection, unwind the child's function."""
     try:
         content = _parent.recv_bytes()
-    except (EOFError, ConnectionError):
+    except EOFError, ConnectionError:
         raise _ParentGone from None
     return pickle.loads(content)
 

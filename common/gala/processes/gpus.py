@@ -51,5 +51,5 @@ def _count_gpus(environment: frozenset[tuple[str, str]]) -> int:
     command = [sys.executable, "-I", "-S", "-c", _COUNT]
     try:
         return int(subprocess.run(command, env=dict(environment), capture_output=True, timeout=30, check=True).stdout)
-    except (OSError, ValueError, subprocess.SubprocessError):
+    except OSError, ValueError, subprocess.SubprocessError:
         return 0

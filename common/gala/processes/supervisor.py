@@ -8,7 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, Generic, Literal, TypeVar
+from typing import Final, Literal
 
 from gala import names
 from gala.plan import LearnerPlan
@@ -71,11 +71,8 @@ class SupervisedLearner:
     """Whether it exited, or was not restarted, because the total steps were reached. Raising them restarts it."""
 
 
-_Learner = TypeVar("_Learner", bound=SupervisedLearner)
-
-
 @dataclass(kw_only=True)
-class ProcessSupervisor(ABC, Generic[_Learner]):
+class ProcessSupervisor[Learner: SupervisedLearner](ABC):
     """Restarts, removes and stops learners' processes. Subclasses decide which ranks run and what an exit means.
 
     Callers pass in `time.monotonic` values, so tests control the clock.
@@ -85,7 +82,7 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
     report: Callable[[str], None]
     """Receives one line for the user per event."""
     timeouts: SupervisorTimeouts = field(default_factory=SupervisorTimeouts)
-    learners: dict[int, _Learner] = field(default_factory=dict)
+    learners: dict[int, Learner] = field(default_factory=dict)
     restarts: dict[int, int] = field(default_factory=dict)
     """The restarts by rank, also of those that have left. A launcher passes in those of its predecessors."""
     has_trained: bool = False
@@ -141,10 +138,10 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
         return any(learner.process is not None or learner.phase == "backing off" for learner in self.learners.values())
 
     @abstractmethod
-    def _on_exit(self, learner: _Learner, process: GuardedProcess, code: int, now: float) -> None:
+    def _on_exit(self, learner: Learner, process: GuardedProcess, code: int, now: float) -> None:
         """Clear `learner.process` and choose the learner's next phase; call `_on_failure` for a failure."""
 
-    def _find_failed_close(self, learner: _Learner, process: GuardedProcess) -> Path | None:
+    def _find_failed_close(self, learner: Learner, process: GuardedProcess) -> Path | None:
         """Return the mark of a process that has died by itself while closing; see `gala.processes.closing`."""
         is_own = learner.terminated_at is None
         return closing.find_mark(self.run_dir, learner.plan.rank, process.pid) if is_own else None
@@ -160,7 +157,7 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
                 learner.phase = "leaving"
                 learner.leaving_since = now
 
-    def _start(self, learner: _Learner, now: float) -> None:
+    def _start(self, learner: Learner, now: float) -> None:
         learner.process = self.spawn(learner.plan)
         learner.phase = "running"
         learner.started = now
@@ -168,19 +165,19 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
         learner.rejoins = False
         learner.total_raised_at = None
 
-    def _start_or_back_off(self, learner: _Learner, now: float) -> None:
+    def _start_or_back_off(self, learner: Learner, now: float) -> None:
         try:
             self._start(learner, now)
         except OSError as error:  # the process or open-file limit may be reached only temporarily
             self._on_failure(learner, None, f"cannot be started ({error.strerror})", now)
 
-    def _count_failure(self, learner: _Learner, code: int | None, now: float) -> Failures:
+    def _count_failure(self, learner: Learner, code: int | None, now: float) -> Failures:
         was_healthy = code is not None and now - learner.started >= self.timeouts.healthy
         return count_failure(
             learner.restarts, code, was_healthy=was_healthy, has_trained=self.has_trained, message=learner.last_line
         )
 
-    def _on_failure(self, learner: _Learner, code: int | None, cause: str, now: float) -> None:
+    def _on_failure(self, learner: Learner, code: int | None, cause: str, now: float) -> None:
         """Schedule a restart, or give the learner up. `code` is None for a process that could not be started."""
         rank, limit, failures = learner.plan.rank, self._backoff_limit, self._count_failure(learner, code, now)
         if failures.is_final(limit):
@@ -203,7 +200,7 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
     def _on_given_up(self, rank: int, description: str, now: float) -> None:
         self.report(description)
 
-    def _enforce_timeouts(self, learner: _Learner, now: float) -> None:
+    def _enforce_timeouts(self, learner: Learner, now: float) -> None:
         if learner.terminated_at is not None:
             if now - learner.terminated_at >= self.timeouts.stop and learner.process is not None:
                 self.report(f"learner {learner.plan.rank} did not stop within {self.timeouts.stop:.3g} s and is killed")
@@ -213,7 +210,7 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
         elif learner.phase == "leaving" and now - learner.leaving_since >= self.timeouts.leave:
             self.terminate(learner, now)
 
-    def terminate(self, learner: _Learner, now: float) -> None:
+    def terminate(self, learner: Learner, now: float) -> None:
         """Ask one worker to write a checkpoint and exit."""
         if learner.process is not None and learner.terminated_at is None:
             learner.process.terminate()

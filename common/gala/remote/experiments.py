@@ -168,7 +168,7 @@ class ClusterBackend:
             )
             # The results pod has only the plan, so write the document here. The two were checked to agree.
             RunDirectory(path).write_run(run.run)
-        except (UnreachableError, LoginError):  # not this run's fault
+        except UnreachableError, LoginError:  # not this run's fault
             raise
         except GalaError as error:
             return replace(on_failure, reason=f"it has succeeded, but cannot be fetched: {summarise_error(error)}")

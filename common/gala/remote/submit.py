@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import tenacity
 
@@ -28,7 +28,6 @@ from gala.spec.parsing import loader
 from gala.support.arguments import spell_option, spell_switch
 from gala.support.safe_json import at, count, mapping
 
-T = TypeVar("T")
 DELETION_SECONDS: Final = 300.0
 """Time allowed for an earlier run to be deleted; its learners write a last checkpoint first."""
 VERDICT_SECONDS: Final = 20.0
@@ -270,7 +269,7 @@ def _ship_to_new_run(cluster: RemoteCluster, run: RunView, shipment: code.Shipme
         if not judged.storage_uri:
             raise shipment.refuse_without_storage()
         _upload(shipment, judged.storage_uri, echo)
-    except (GalaError, KeyboardInterrupt):
+    except GalaError, KeyboardInterrupt:
         with contextlib.suppress(GalaError):  # without the right to delete, submitting again ships the code
             if RunView.from_document(cluster.get(run.name)).identity == run.uid:  # or adopted claims would go with it
                 cluster.delete(run.name, run.uid)
@@ -423,7 +422,7 @@ def _wait_until_deleted(cluster: RemoteCluster, run: RunView) -> None:
         time.sleep(POLL_SECONDS)
 
 
-def _retry_while_unreachable(request: Callable[[], T], seconds: float) -> T:
+def _retry_while_unreachable[T](request: Callable[[], T], seconds: float) -> T:
     """Call `request`, retrying for up to `seconds` while the cluster is unreachable."""
     outage, stop = tenacity.retry_if_exception_type(UnreachableError), tenacity.stop_after_delay(seconds)
     return tenacity.Retrying(retry=outage, stop=stop, wait=tenacity.wait_fixed(POLL_SECONDS), reraise=True)(request)

@@ -6,12 +6,10 @@ import json
 import math
 import statistics
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, Literal, NamedTuple, TypeVar
+from typing import Any, Final, Literal, NamedTuple
 
 from gala.scores import find_critical_t, format_score
 from gala.spec.credentials import hide_credentials
-
-_Run = TypeVar("_Run")
 
 _IGNORED: Final = ("seed", "runPolicy.", "storage.", "tracking.")
 """Runs that differ only in these fields repeat one setting."""
@@ -58,18 +56,18 @@ def flatten(spec: Mapping[str, Any]) -> dict[str, str]:
     return dict(walk("", hide_credentials(spec)))
 
 
-def group_seeds(runs: Iterable[tuple[_Run, Mapping[str, str]]]) -> list[tuple[dict[str, str], list[_Run]]]:
+def group_seeds[Run](runs: Iterable[tuple[Run, Mapping[str, str]]]) -> list[tuple[dict[str, str], list[Run]]]:
     """Group runs with their flattened specs by setting. Return each one's runs, and the fields in which they differ.
 
     If a seed occurs twice in a setting, something that is not recorded may differ, so each of its runs stands alone.
     """
-    groups: dict[frozenset[tuple[str, str]], list[tuple[_Run, str]]] = {}
+    groups: dict[frozenset[tuple[str, str]], list[tuple[Run, str]]] = {}
     paths: dict[str, None] = {}
     for run, fields in runs:
         setting = frozenset(it for it in fields.items() if not it[0].startswith(_IGNORED))
         groups.setdefault(setting, []).append((run, fields.get("seed", "")))
         paths |= dict.fromkeys(fields)
-    found: list[tuple[dict[str, str], list[_Run]]] = []
+    found: list[tuple[dict[str, str], list[Run]]] = []
     for setting, members in groups.items():
         if len({seed for _, seed in members}) == len(members):
             found.append((dict(setting), [run for run, _ in members]))

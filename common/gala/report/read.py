@@ -313,6 +313,6 @@ def _parse_lines(lines: Iterable[bytes]) -> Iterator[Record | None]:
 def _read_yaml(path: Path) -> Record:
     try:
         value = yaml.safe_load(path.read_bytes())
-    except (OSError, ValueError, yaml.YAMLError, RecursionError):
+    except OSError, ValueError, yaml.YAMLError, RecursionError:
         return {}
     return value if isinstance(value, dict) else {}

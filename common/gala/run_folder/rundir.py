@@ -398,7 +398,7 @@ class RunDirectory:
         """Read the last plan. Return None if it is missing or unreadable."""
         try:
             return RunPlan.from_json(self.plan_file.read_text(encoding="utf-8"))
-        except (OSError, ValueError, SpecError):
+        except OSError, ValueError, SpecError:
             return None
 
     def early_end(self, wanted: spec.RunSpec) -> int | None:

@@ -252,7 +252,7 @@ def format_path(path: Path) -> str:
     """Format a path for display: relative if it is inside the working directory, with slashes, as shells take it."""
     try:
         return path.relative_to(Path.cwd()).as_posix()
-    except (ValueError, FileNotFoundError):  # FileNotFoundError: the working directory was removed
+    except ValueError, FileNotFoundError:  # FileNotFoundError: the working directory was removed
         return path.as_posix()
 
 

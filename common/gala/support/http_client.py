@@ -92,7 +92,7 @@ def fetch_status(address: str, timeout_seconds: float = 2.0) -> dict[str, Any] |
         return json_object(bytes(body))
     except ConnectionRefusedError:
         raise
-    except (OSError, http.client.HTTPException, ValueError, ResponseError):
+    except OSError, http.client.HTTPException, ValueError, ResponseError:
         return None
     finally:
         connection.close()

@@ -153,7 +153,7 @@ class HttpServer(ABC):
         await asyncio.sleep(0)  # the event loop closes the sockets in its next iteration
 
     async def stream(
-        self, request: web.Request, chunks: AsyncGenerator[bytes, None], *, num_bytes: int, content_type: str
+        self, request: web.Request, chunks: AsyncGenerator[bytes], *, num_bytes: int, content_type: str
     ) -> web.StreamResponse:
         """Respond with `chunks`, which total `num_bytes`, at the client's pace.
 

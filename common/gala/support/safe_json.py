@@ -21,7 +21,7 @@ def json_object(content: bytes | str) -> dict[str, Any] | None:
     """Parse a JSON object. Return None for another type, invalid JSON or excessive nesting."""
     try:
         value = json.loads(content)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return value if isinstance(value, dict) else None
 

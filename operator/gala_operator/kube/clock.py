@@ -31,7 +31,7 @@ class ClusterClock:
         """Adjust the clock to the Date header of a response that has just arrived."""
         try:
             told = parsedate_to_datetime(date or "").timestamp()
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return
         if abs(told - self.now().timestamp()) > TOLERANCE_SECONDS:
             self._zero = told - self._monotonic()

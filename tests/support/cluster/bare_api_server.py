@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlencode
 
 import urllib3
@@ -49,7 +49,6 @@ GROUP_VERSIONS = {
 }
 """API version of each plural outside the core group."""
 
-T = TypeVar("T")
 Object = dict[str, Any]
 
 STORAGE_CLASSES = "/apis/storage.k8s.io/v1/storageclasses"
@@ -74,7 +73,7 @@ def is_missing_object(body: Any, path: str) -> bool:
     return isinstance(body, dict) and body.get("details", {}).get("name") == path.rpartition("/")[2]
 
 
-def wait_until(what: str, condition: Callable[[], T | None], seconds: float = WAIT_SECONDS) -> T:
+def wait_until[T](what: str, condition: Callable[[], T | None], seconds: float = WAIT_SECONDS) -> T:
     """Poll `condition` and return its first true value."""
     deadline = time.monotonic() + seconds
     while not (value := condition()):
@@ -286,7 +285,7 @@ class ApiNamespace:
     def items(self, plural: str, selector: str = "") -> list[Object]:
         return self.server.request("GET", self.path(plural), labelSelector=selector).checked()["items"]
 
-    def wait(
+    def wait[T](
         self, plural: str, name: str, condition: Callable[[Object], T | None] = dict, seconds: float = WAIT_SECONDS
     ) -> T:
         """Wait until the object exists and `condition` of it is true; return that value, by default the object."""

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from kubernetes import config
 from urllib3.exceptions import HTTPError
@@ -22,7 +22,6 @@ PROJECT = Path(__file__).parents[3]
 NODE = PROJECT / "tests/cluster/node"
 CRD = "galaruns.gala.dev"
 MERGE_PATCH = "application/merge-patch+json"
-T = TypeVar("T")
 Object = dict[str, Any]
 
 CHILDREN = (
@@ -42,7 +41,7 @@ minute. The kubelet reports status every ten seconds, and a pod deleted while it
 the next sync, within 8 seconds (syncFrequency in node/lib/node.sh)."""
 
 
-def wait_for(what: str, condition: Callable[[], T | None], seconds: float = TIMEOUT_SECONDS) -> T:
+def wait_for[T](what: str, condition: Callable[[], T | None], seconds: float = TIMEOUT_SECONDS) -> T:
     """Poll `condition` and return its first true value; on timeout, fail with its last value.
 
     A condition that costs much CPU time, such as a command or a fetch, is polled less often.
@@ -183,7 +182,7 @@ class Cluster:
         content: Object = json.loads(data)
         return content
 
-    def create_namespace(self, name: str) -> "Namespace":
+    def create_namespace(self, name: str) -> Namespace:
         """Create a namespace that enforces the restricted Pod Security Standard."""
         document = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": RESTRICTED}}
         self.send("POST", "/api/v1/namespaces", document)
@@ -237,7 +236,7 @@ class Namespace:
     def items(self, plural: str, selector: str = "") -> list[Object]:
         return self.cluster.read(self.path(plural) + (f"?labelSelector={selector}" if selector else ""))["items"]
 
-    def wait(
+    def wait[T](
         self,
         plural: str,
         name: str,
@@ -410,7 +409,7 @@ class Operator:
     log: Path
     settings: dict[str, str] = field(default_factory=dict)
     port: int = 0
-    process: "subprocess.Popen[bytes] | None" = None
+    process: subprocess.Popen[bytes] | None = None
 
     def start(self, **settings: str) -> None:
         """Start it and wait until it is ready. Settings such as `STATUS_SECONDS="1"` are kept for later starts."""

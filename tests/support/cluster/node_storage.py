@@ -23,7 +23,7 @@ NODE_IP = "10.244.0.1"
 
 
 @contextlib.contextmanager
-def run_in_node(cluster: Cluster, log: Path, *command: str) -> Iterator["subprocess.Popen[bytes]"]:
+def run_in_node(cluster: Cluster, log: Path, *command: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run a server inside the node until the block ends, which kills it. It inherits no variables."""
     clean = ("env", "-i", f"HOME={log.parent}", *command)
     with log.open("ab") as output:
@@ -79,7 +79,7 @@ class NodeS3Server:
                 for leftover in Path("/tmp").glob(f"seaweedfs-*-{port}.sock"):
                     leftover.unlink(missing_ok=True)
 
-    def create_bucket(self, namespace: Namespace) -> "Bucket":
+    def create_bucket(self, namespace: Namespace) -> Bucket:
         """Start the server, and create an empty bucket with a Secret for it in the namespace."""
         self.start()
         bucket = Bucket(self, f"bucket-{secrets.token_hex(4)}")
@@ -88,7 +88,7 @@ class NodeS3Server:
         namespace.apply({**secret, "stringData": bucket.pod_environment})
         return bucket
 
-    def _start_relay(self) -> "subprocess.Popen[bytes]":
+    def _start_relay(self) -> subprocess.Popen[bytes]:
         """Forward the host's loopback ports of S3 and of the filer, which creates buckets, into the node."""
         node = Path(self._cluster.environment["GALA_STATE"], "run/init.pid").read_text().strip()
         s3, filer = self.port, self.port + 1

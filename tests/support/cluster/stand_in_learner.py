@@ -56,7 +56,7 @@ def fetch(address, path):
             connection.request("GET", path, headers=ACCESS.headers())
             response = connection.getresponse()
             return response.read() if response.status == 200 else None
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return None
 
 

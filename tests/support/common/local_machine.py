@@ -107,7 +107,7 @@ class Machine:
 def alive(pid: int) -> bool:
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):  # ProcessLookupError: it exited after the file was opened
+    except FileNotFoundError, ProcessLookupError:  # ProcessLookupError: it exited after the file was opened
         return False
 
 

@@ -215,7 +215,7 @@ def test_the_evaluation_dies_with_its_parent(tmp_path):
     def is_gone():
         try:
             return Path(f"/proc/{pids.read_text().strip()}/stat").read_text().split()[2] == "Z"
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return True
 
     pids = tmp_path / "pids"

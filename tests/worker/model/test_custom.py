@@ -110,7 +110,7 @@ def test_a_custom_network_gets_its_kwargs_and_feeds_both_heads() -> None:
     assert policy.policy_head.in_features == policy.value_head.in_features == 9
     assert policy.critic_trunk is None
     again = build(IMAGES, "convolutions", kwargs={"width": 9})
-    assert all(map(torch.equal, policy.parameters(), again.parameters()))  # learners begin alike
+    assert all(map(torch.equal, policy.parameters(), again.parameters(), strict=False))  # learners begin alike
 
 
 def test_bytes_are_scaled_to_0_to_1_and_vectors_are_normalised_by_default() -> None:

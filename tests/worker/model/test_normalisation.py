@@ -113,7 +113,7 @@ def test_nothing_usable_changes_nothing() -> None:
     before = statistics(module)
     module.update(observations(5), torch.zeros(5, dtype=torch.bool))
     module.update(torch.full((3, 4), math.nan))
-    assert all(map(torch.equal, statistics(module), before))
+    assert all(map(torch.equal, statistics(module), before, strict=False))
 
 
 def test_statistics_change_in_place_so_that_they_stay_in_the_flat_vector() -> None:

@@ -121,8 +121,8 @@ def test_equal_seeds_give_equal_parameters_and_leave_the_global_rng_alone() -> N
     first = build(VECTOR)
     assert torch.equal(torch.rand(3), undisturbed)
     second, other = build(VECTOR), make_policy(VECTOR, ACTIONS, Policy(), seed=2)
-    assert all(map(torch.equal, first.parameters(), second.parameters()))
-    assert not all(map(torch.equal, first.parameters(), other.parameters()))
+    assert all(map(torch.equal, first.parameters(), second.parameters(), strict=False))
+    assert not all(map(torch.equal, first.parameters(), other.parameters(), strict=False))
 
 
 @pytest.mark.slow

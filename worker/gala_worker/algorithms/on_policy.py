@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from typing import Generic, TypeVar
 
 import torch
 from torch import Tensor
@@ -20,13 +19,11 @@ from gala_worker.rollout import Stepper
 
 log = logging.getLogger(__name__)
 
-_Rule = TypeVar("_Rule", bound=A2C | PPO)
 
-
-class OnPolicyLearner(GossipAlgorithm, Generic[_Rule]):
+class OnPolicyLearner[Rule: A2C | PPO](GossipAlgorithm):
     """A gossip actor-learner whose update rule takes rollouts. Subclasses implement `learn`."""
 
-    def __init__(self, setup: Setup, acting: PolicySetup, rule: _Rule) -> None:
+    def __init__(self, setup: Setup, acting: PolicySetup, rule: Rule) -> None:
         super().__init__(setup)
         self._spec, self._rule = acting.spec, rule
 

@@ -166,7 +166,7 @@ def _to_floats(value: Any) -> npt.NDArray[np.float64]:
     """Return the value as a flat array, which is empty unless it consists of numbers."""
     try:
         return np.asarray(to_host(value), np.float64).reshape(-1)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return np.empty(0)
 
 

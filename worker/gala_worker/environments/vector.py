@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import gymnasium
 import numpy as np
@@ -58,7 +58,6 @@ SIGNAL_SECONDS: Final = 0.05
 """Interval at which steps are followed by `stop_signals.protect`, which costs as much as a small simulator's step."""
 
 Infos = Mapping[str, Any]
-_Result = TypeVar("_Result")
 
 
 class VectorSimulators:
@@ -228,7 +227,7 @@ class VectorSimulators:
         *_, inner = iter_layers(env := self._require_env())
         return [layer for each in (env, *[*getattr(inner, "envs", ())][:instances]) for layer in iter_layers(each)]
 
-    def apply_to_one(self, function: Callable[..., _Result], *arguments: Any) -> _Result:
+    def apply_to_one[Result](self, function: Callable[..., Result], *arguments: Any) -> Result:
         """Return `function(self, *arguments)`; see `PooledSimulators.apply_to_one`."""
         return function(self, *arguments)
 

@@ -83,7 +83,7 @@ def _describe_gpu(device: torch.device) -> str:
     try:
         query = ["nvidia-smi", "--query-gpu=driver_version", "--format=csv,noheader"]
         driver = subprocess.run(query, capture_output=True, text=True, timeout=30, check=True).stdout.split()[0]
-    except (OSError, IndexError, subprocess.SubprocessError):
+    except OSError, IndexError, subprocess.SubprocessError:
         driver = "unknown"
     return (
         f"GPU: {gpu.name} (sm_{major}{minor}, {gpu.total_memory / 1e9:.0f} GB), {torch.cuda.device_count()} visible, "

@@ -222,7 +222,7 @@ class TrainerPredictor(_PickledWithCode):
                 continue
             try:
                 shape = np.shape(functools.reduce(operator.getitem, keys, observation))
-            except (LookupError, TypeError, ValueError):
+            except LookupError, TypeError, ValueError:
                 shape = None
             if shape is None or space.shape not in (shape, shape[1:]):
                 raise PredictionInputError(

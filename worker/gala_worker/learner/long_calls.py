@@ -20,7 +20,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from gala.errors import describe_exception
 from gala_worker.rollout import RolloutInterrupted
@@ -31,9 +31,6 @@ log = logging.getLogger(__name__)
 
 SAVE_SECONDS: Final = 3.0
 POLL_SECONDS: Final = 0.1
-
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 
 class LongCalls:
@@ -47,7 +44,7 @@ class LongCalls:
         """Identifies the call in progress."""
         self._to_interrupt: object = False
 
-    def call(self, function: Callable[_P, _T], *arguments: _P.args, **options: _P.kwargs) -> _T:
+    def call[**P, T](self, function: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
         """Return the function's result. Raises: also RolloutInterrupted."""
         try:
             self._call = object()

@@ -200,7 +200,7 @@ class Learner:
         """Treat an error after a stop signal as that stop. Slurm and systemd signal the simulators' processes too."""
         try:
             yield
-        except (RolloutInterrupted, SupersededError):
+        except RolloutInterrupted, SupersededError:
             raise
         except Exception:
             time.sleep(SIGNAL_SECONDS)

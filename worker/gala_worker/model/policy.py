@@ -14,7 +14,7 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import gymnasium
 import torch
@@ -62,8 +62,6 @@ if TYPE_CHECKING:
 POLICY_GAIN = 0.01
 VALUE_GAIN = 1.0
 EMPTY = torch.empty(0)
-
-_Built = TypeVar("_Built")
 
 
 class Inputs(NamedTuple):
@@ -627,7 +625,7 @@ def _disable_autocast(device: str) -> AbstractContextManager[object]:
     return torch.autocast(device, enabled=False) if torch.is_autocast_enabled(device) else nullcontext()
 
 
-def _build_seeded(build: Callable[[], _Built], seed: int) -> _Built:
+def _build_seeded[Built](build: Callable[[], Built], seed: int) -> Built:
     """Call `build` with the given seed, leaving the global RNG state unchanged."""
     # torch.manual_seed would also seed every GPU, where all learners' simulators would then draw the same numbers.
     gpus = [torch.cuda.current_device()] if torch.cuda.is_initialized() else []  # type: ignore[no-untyped-call]

@@ -87,7 +87,7 @@ def list_event_files(directory: Path) -> list[str]:
     return sorted(filter(live_files.is_event_file, paths))[-live_files.MAX_EVENT_FILES :]
 
 
-async def read_chunks(file: BinaryIO, num_bytes: int) -> AsyncGenerator[bytes, None]:
+async def read_chunks(file: BinaryIO, num_bytes: int) -> AsyncGenerator[bytes]:
     """Yield the next `num_bytes` of a file in chunks, reading on another thread."""
     while chunk := await asyncio.to_thread(file.read, min(_CHUNK_BYTES, num_bytes)):
         num_bytes -= len(chunk)

@@ -49,7 +49,7 @@ class LiveFile:
             return self.num_bytes - offset
         return (find_end_of_lines(self._file, end, offset) if self._has_lines else end) - offset
 
-    def chunks(self, offset: int, num_bytes: int) -> AsyncGenerator[bytes, None]:
+    def chunks(self, offset: int, num_bytes: int) -> AsyncGenerator[bytes]:
         """Yield `num_bytes` from `offset` in chunks, reading on another thread."""
         self._file.seek(offset)
         return read_chunks(self._file, num_bytes)

@@ -51,7 +51,7 @@ class ResultsHost(Protocol):
     def status(self) -> Mapping[str, Any] | None:
         """Return the progress for /status; None if this learner cannot make the model."""
 
-    def open_archive(self) -> tuple[AsyncGenerator[bytes, None], int] | None:
+    def open_archive(self) -> tuple[AsyncGenerator[bytes], int] | None:
         """Return the archive's chunks and length; None until the model is made."""
 
 

@@ -50,6 +50,6 @@ async def _find_error(session: aiohttp.ClientSession, url: str) -> str | None:
             await http_client.get(session, url, lambda chunk: None, max_bytes=MAX_ANSWER_BYTES)
     except http_client.StatusError as error:
         return error.text[:MAX_ANSWER_BYTES]
-    except (aiohttp.ClientError, OSError):  # OSError includes TimeoutError
+    except aiohttp.ClientError, OSError:  # OSError includes TimeoutError
         return "no answer"
     return None

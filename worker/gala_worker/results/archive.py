@@ -51,7 +51,7 @@ class Archive:
         """The length of the tar."""
         return sum(len(header) + _padded(size) for _, size, header in self._members) + len(_END)
 
-    async def chunks(self) -> AsyncGenerator[bytes, None]:
+    async def chunks(self) -> AsyncGenerator[bytes]:
         """Yield the tar in chunks."""
         for path, size, header in self._members:
             yield header

@@ -50,7 +50,7 @@ class HostedResults:
             return {worker_status.STATE: worker_status.IDLE}
         return None if self._has_crashed else self._results.status()
 
-    def open_archive(self) -> tuple[AsyncGenerator[bytes, None], int] | None:
+    def open_archive(self) -> tuple[AsyncGenerator[bytes], int] | None:
         """Return the archive's chunks and length; None until the model is made."""
         archive = self._results.archive
         return None if archive is None else (archive.chunks(), archive.num_bytes)
@@ -66,6 +66,6 @@ class HostedResults:
         except StorageRefusedError as error:  # another learner would be refused too
             log.error("%s", error)
             self._results.mark_failed(str(error))
-        except (Exception, SystemExit):  # an environment may call sys.exit()
+        except Exception, SystemExit:  # an environment may call sys.exit()
             log.exception("cannot make the final model in this pod")
             self._has_crashed = True

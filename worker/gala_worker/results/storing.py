@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from gala import names, storage
 from gala.algorithms import ALGORITHMS
@@ -30,7 +30,6 @@ from gala_worker.storage.learner import FLUSHED, acquire_lease, open_run_store
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 MODEL: Final = f"{names.FINAL_DIRECTORY}/{names.MODEL_FILE}"
 CARD: Final = f"{names.FINAL_DIRECTORY}/{names.CARD_FILE}"
@@ -126,7 +125,7 @@ class ResultsStorage:
             self._lease = acquire_lease(self._store, self._plan, names.ROLE_RESULTS, self._incarnation)
         return self._lease
 
-    def _attempt(self, action: Callable[[], T]) -> T:
+    def _attempt[T](self, action: Callable[[], T]) -> T:
         """Call `action` while holding the lease, and show in /status whether the storage has answered."""
         try:
             self._connect().check()

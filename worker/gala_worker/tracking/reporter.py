@@ -144,7 +144,7 @@ def _to_row(record: Mapping[str, Any], steps: int, rank: int) -> Row | None:
         return None
     try:
         values = dict(scalars(record))
-    except (KeyError, TypeError, ValueError, AttributeError):  # a damaged record must not hold up the later ones
+    except KeyError, TypeError, ValueError, AttributeError:  # a damaged record must not hold up the later ones
         return None
     for key, name in PER_LEARNER.items() if record["kind"] == "train" else ():
         if (value := number(record, key)) is not None:

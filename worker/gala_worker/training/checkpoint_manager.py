@@ -268,7 +268,7 @@ class CheckpointManager:
             yield
         except SupersededError:
             raise
-        except (Exception, SystemExit):
+        except Exception, SystemExit:
             if counters.updates > initial_updates:
                 with contextlib.suppress(GalaError):  # it must not hide the first error
                     self.save(counters, generator)

@@ -9,7 +9,7 @@ import math
 import sys
 import weakref
 from collections.abc import Callable, Iterator
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 import torch
 from torch import Tensor
@@ -76,11 +76,9 @@ class Sized(Protocol):
         """The size of the whole payload."""
 
 
-H = TypeVar("H", bound=Sized)
-P = TypeVar("P")
-
-
-def split(payload: memoryview, header: H, make: Callable[[int, int, memoryview, H | None], P]) -> Iterator[P]:
+def split[H: Sized, P](
+    payload: memoryview, header: H, make: Callable[[int, int, memoryview, H | None], P]
+) -> Iterator[P]:
     """Yield a message's chunks as views into `payload`. Each is built by `make(index, count, payload, header)`."""
     count = num_chunks(len(payload))
     for index in range(count):
@@ -88,7 +86,7 @@ def split(payload: memoryview, header: H, make: Callable[[int, int, memoryview, 
         yield make(index, count, part, header if index == 0 else None)
 
 
-class Reassembler(Generic[H]):
+class Reassembler[H: Sized]:
     """Reassembles consecutive chunked messages into buffers, checking their order and size.
 
     After a MessageError the caller must close the stream.

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
@@ -34,8 +34,6 @@ from gala_worker.transport.messages import (
     StateRequest,
     Welcome,
 )
-
-T = TypeVar("T")
 
 pb: Any = gossip_pb2
 """The generated module, untyped: incoming values are validated here."""
@@ -142,7 +140,7 @@ def list_fields(value: Any) -> dict[str, Any]:
     return fields | {name: list_fields(fields[name]) for name in ("header", "memory") if fields.get(name)}
 
 
-def read_fields(kind: type[T], message: Any) -> T:
+def read_fields[T](kind: type[T], message: Any) -> T:
     """Return the dataclass for a protobuf message. Raises: MessageError."""
     names = kind.__match_args__  # type: ignore[attr-defined]
     return kind(*[_READERS[name](message) if name in _READERS else getattr(message, name) for name in names])

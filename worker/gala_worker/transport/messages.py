@@ -8,7 +8,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 CHUNK_BYTES: Final = 1 << 20
 """The maximum payload of one frame."""
@@ -17,8 +17,6 @@ MAX_FRAME_BYTES: Final = CHUNK_BYTES + (64 << 10)
 
 Progress = Mapping[int, int]
 """Steps completed, by rank. Entries never decrease; maps are merged by maximum."""
-
-H = TypeVar("H")
 
 
 class Reason(enum.IntEnum):
@@ -159,7 +157,7 @@ class Header:
 
 
 @dataclass(frozen=True, slots=True)
-class BaseChunk(Generic[H]):
+class BaseChunk[H]:
     """Chunk `index` of the `count` chunks of a message; the base of gossip and hub chunks."""
 
     number: int

@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar
 
 from gala.errors import MessageError
 from gala_worker.transport.base import Link
@@ -13,9 +13,6 @@ from gala_worker.transport.event_log import EventLog
 from gala_worker.transport.membership import Membership
 from gala_worker.transport.messages import Leaving, Reason, Refusal
 from gala_worker.transport.timeouts import HELLO_SECONDS, MAX_PENDING_HANDSHAKES
-
-F = TypeVar("F")
-S = TypeVar("S", bound="InboundSession[Any]")
 
 
 class SessionState(enum.Enum):
@@ -63,7 +60,7 @@ class OutboundSession:
         return now - dialled_at > min(HELLO_SECONDS, timeout)
 
 
-class InboundSession(ABC, Generic[F]):
+class InboundSession[F](ABC):
     """The end that accepted the stream. `F` is the protocol's frame type."""
 
     _hello_type: ClassVar[type]
@@ -159,7 +156,7 @@ class RemoteRank:
         return self.session is not None or now - self.ended_at < memory_seconds
 
 
-class Acceptor(Generic[S]):
+class Acceptor[S: InboundSession[Any]]:
     """The inbound streams of a gossip peer or a hub. It decides which of them are accepted and admitted."""
 
     def __init__(

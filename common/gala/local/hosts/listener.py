@@ -86,7 +86,7 @@ def is_routable(host: str) -> bool:
     """Return whether `host` can mean this machine to all. Debian resolves a machine's own name to 127.0.1.1."""
     try:
         address = ipaddress.ip_address(socket.getaddrinfo(host, None)[0][4][0])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return not (address.is_loopback or address.is_unspecified)
 

@@ -132,7 +132,7 @@ class Destination:
                 target = self.content / renamed[path]
             try:
                 os.link(source, target, follow_symlinks=False)
-            except (OSError, NotImplementedError):  # a file system without hard links
+            except OSError, NotImplementedError:  # a file system without hard links
                 shutil.copy2(source, target, follow_symlinks=False)
         return renamed
 

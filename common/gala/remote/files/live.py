@@ -106,7 +106,7 @@ def _download_learner(
                 target.parent.mkdir(parents=True, exist_ok=True)
                 with part.open("rb") as new, target.open("ab" if live_files.is_event_file(path) else "wb") as file:
                     shutil.copyfileobj(new, file)
-    except (ConnectionError, TimeoutError):
+    except ConnectionError, TimeoutError:
         raise  # the port-forward explains these
     except OSError as error:
         raise RunError(f"{learner} cannot be written: {error.strerror or error}") from error

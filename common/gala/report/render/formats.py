@@ -91,5 +91,5 @@ def format_timestamp(unix_seconds: float) -> str:
         return DASH
     try:
         return datetime.fromtimestamp(unix_seconds, UTC).strftime("%Y-%m-%d %H:%M UTC")
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return DASH

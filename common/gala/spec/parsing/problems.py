@@ -206,7 +206,7 @@ def _find_section(model: type, data: Any, loc: tuple[int | str, ...]) -> tuple[t
             model = next((_unwrap_annotation(field.annotation) for field in fields if field.alias == part), object)
         try:
             data = data[part]
-        except (KeyError, IndexError, TypeError):
+        except KeyError, IndexError, TypeError:
             return None, None
     return (model, data) if issubclass(model, Section) else (None, None)
 
@@ -217,7 +217,7 @@ def _rule_problem(rule: Rule, loc: tuple[int | str, ...], data: Any) -> Problem:
     for part in full:
         try:
             value = value[part]
-        except (KeyError, IndexError, TypeError):
+        except KeyError, IndexError, TypeError:
             value = MISSING
             break
     if isinstance(value, Mapping):

@@ -121,7 +121,7 @@ def _read_keywords(value: Any) -> Mapping[Any, Any]:
 
     try:
         value = read(ast.parse(value.strip()[:2000], mode="eval").body) if isinstance(value, str) else value
-    except (SyntaxError, ValueError, TypeError, AttributeError, RecursionError):
+    except SyntaxError, ValueError, TypeError, AttributeError, RecursionError:
         return {}
     return value if isinstance(value, Mapping) else {}
 

@@ -79,7 +79,7 @@ class ConditionalStore(Store):
 
             try:
                 self._client(_choose_timeout(len(content))).put(self._key(path), content, mode=mode)
-            except (AlreadyExistsError, PreconditionError):
+            except AlreadyExistsError, PreconditionError:
                 return False
             return True
 

@@ -6,15 +6,13 @@ import logging
 import random
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from gala.errors import GalaError, UsageError
 
 log = logging.getLogger(__name__)
 
 MAX_BACKOFF_SECONDS: Final = 15.0
-
-_Result = TypeVar("_Result")
 
 
 class StorageError(GalaError):
@@ -42,12 +40,12 @@ def backoff_seconds(failures: int, longest: float = MAX_BACKOFF_SECONDS) -> floa
     return min(0.5 * 2.0 ** min(failures, 16), longest) * random.SystemRandom().uniform(0.5, 1.0)
 
 
-def retry(
-    action: Callable[[], _Result],
+def retry[Result](
+    action: Callable[[], Result],
     *,
     report: Callable[[str], object] = log.warning,
     should_stop: Callable[[], bool] = lambda: False,
-) -> _Result:
+) -> Result:
     """Call `action` until it raises no StorageError, and report each different error once.
 
     Raises: the last StorageError, once `should_stop` returns True.

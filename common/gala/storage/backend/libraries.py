@@ -98,7 +98,7 @@ class AwsProfile:
             raise SourceError(service, status=status, code=details.get("Code") or "", body=str(error)) from None
         except (exceptions.ConnectionError, exceptions.HTTPClientError) as error:
             raise SourceError(f"the token service of {self._title}", body=str(error)) from None
-        except (exceptions.SSOError, exceptions.TokenRetrievalError):
+        except exceptions.SSOError, exceptions.TokenRetrievalError:
             remedy = f"run `aws sso login --profile {self._name}`"
             raise SourceError(self._title, f"its SSO session is missing or has expired; {remedy}") from None
         except (exceptions.BotoCoreError, RuntimeError, *_MALFORMED) as error:

@@ -44,7 +44,7 @@ def probe(store: Store, member: str, report: Callable[[str], object]) -> Conditi
             raise StorageError(f"{store.uri} does not return a file that was just written")
         _check_conditional_write(store, path)
         conditional = _check_replacing(store, path)
-    except (StorageError, StorageRefusedError):
+    except StorageError, StorageRefusedError:
         with contextlib.suppress(StorageError):
             store.delete(path)
         raise

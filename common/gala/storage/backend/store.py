@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import IO, Any, Final, Literal, TypeVar
+from typing import IO, Any, Final, Literal
 
 from gala.errors import GalaError, describe_installation
 from gala.storage.backend import credentials, errors, libraries, pacing
@@ -43,7 +43,6 @@ CREDENTIALS_SECONDS: Final = 20.0
 """A first request waits this long for a failing source of credentials. On a new pod, GKE's needs several seconds."""
 
 _Kind = Literal["list", "read", "write", "create", "replace", "delete"]
-_Result = TypeVar("_Result")
 
 _proven: Final[dict[tuple[Location, int], set[_Kind]]] = {}
 """The kinds of requests that have succeeded in this process, by location and the provider's settings."""
@@ -214,7 +213,7 @@ class Store:
                     pacing.note_write(uri)
                 return is_done
 
-    def _send(self, kind: _Kind, request: Callable[[], _Result], *, may_be_missing: bool = False) -> _Result:
+    def _send[Result](self, kind: _Kind, request: Callable[[], Result], *, may_be_missing: bool = False) -> Result:
         """Make a request, and translate obstore's errors. With `may_be_missing`, that can be FileNotFoundError."""
         try:
             from obstore import exceptions

@@ -9,7 +9,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from gala.storage.backend.errors import StorageError
 from gala.storage.backend.store import Store
@@ -23,8 +23,6 @@ MAX_LISTINGS: Final = 5
 """A live run may delete an object between a listing and its download."""
 MAX_REQUESTS: Final = 8
 """The number of segments that are downloaded at a time."""
-
-_Result = TypeVar("_Result")
 
 
 class _VanishedError(Exception):
@@ -69,7 +67,7 @@ class RunFiles:
         finally:
             partial.unlink(missing_ok=True)
 
-    def _use(self, path: str, action: Callable[[RunFile], _Result]) -> _Result | None:
+    def _use[Result](self, path: str, action: Callable[[RunFile], Result]) -> Result | None:
         """Call `action` with a file, and again with its newer pieces if the writer has replaced them meanwhile."""
         for _ in range(MAX_LISTINGS):
             if (file := self.files.get(path)) is None:

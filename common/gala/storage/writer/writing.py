@@ -90,7 +90,7 @@ class FileWriter:
         for key in order[:MAX_DELETIONS]:
             try:
                 self._lease.store.delete(key)
-            except (StorageError, StorageRefusedError):
+            except StorageError, StorageRefusedError:
                 self._lease.confirm()  # raises if it is an outage
                 return False
             self._obsolete.remove(key)

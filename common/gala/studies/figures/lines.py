@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from gala.report.experiment import Experiment, ReportedRun
 from gala.report.read import Run
@@ -19,7 +19,6 @@ from gala.report.render.formats import DASH
 from gala.studies.analysis.traces import TraceError
 from gala.support.plural import format_plural
 
-_Point = TypeVar("_Point")
 Attribute = Callable[[ReportedRun], Hashable]
 _SEED, _ENVIRONMENT = attrgetter("seed"), attrgetter("environment")
 
@@ -94,8 +93,8 @@ def build_legend(drawn: Sequence[Line]) -> tuple[tuple[str, str], ...]:
     return tuple((get_swatch_class(line.index), line.label) for line in drawn)
 
 
-def list_points(
-    drawn: Sequence[tuple[Line, Sequence[_Point]]], numbers: Callable[[_Point], Mapping[str, Any]]
+def list_points[Point](
+    drawn: Sequence[tuple[Line, Sequence[Point]]], numbers: Callable[[Point], Mapping[str, Any]]
 ) -> list[dict[str, Any]]:
     """Return the `lines` in summary.json of a figure whose lines have points."""
     return [
@@ -109,9 +108,9 @@ def tabulate(line: Line, cells: Mapping[int, str], places: Iterable[int]) -> tup
     return line.label, *(cells.get(place, DASH) for place in places)
 
 
-def measure_runs(
-    line: Line, measure: Callable[[Run], _Point | None]
-) -> tuple[list[tuple[ReportedRun, _Point]], list[str]]:
+def measure_runs[Point](
+    line: Line, measure: Callable[[Run], Point | None]
+) -> tuple[list[tuple[ReportedRun, Point]], list[str]]:
     """Return the runs for which `measure` has a result, and the errors of those whose traces are damaged."""
     found, problems = [], []
     for entry in line.entries:

@@ -115,7 +115,7 @@ def test_a_resume_has_the_model_and_all_three_optimisers(tmp_path):
             states.append([run.average(), *(each.clone() for each in get_rule(run).optimizer_state.values())])
     assert len(states[0]) == 14
     assert all(each.any() for each in states[0])
-    assert all(map(torch.equal, *states))
+    assert all(map(torch.equal, *states, strict=False))
 
 
 @pytest.mark.slow

@@ -171,6 +171,7 @@ def test_a_missing_next_observation_teaches_the_dynamics_nothing(case):
         map(
             torch.equal,
             *(case.differentiate(has_following=known, following=it) for it in (invented, case.segments.following)),
+            strict=False,
         )
     )
     assert not torch.equal(case.differentiate(following=invented)[0], case.differentiate()[0])

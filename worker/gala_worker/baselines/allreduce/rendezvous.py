@@ -22,7 +22,7 @@ import time
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
 from functools import partial
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 from pydantic import Field, TypeAdapter, ValidationError
 
@@ -46,7 +46,6 @@ MAX_SPARE_CONNECTIONS: Final = 64
 MAX_PACE_MS: Final = 24 * 60 * 60 * 1000
 """Upper bound on a reported rollout time. Timeouts are proportional to it, so an unbounded value could overflow."""
 
-T = TypeVar("T")
 Count = Annotated[int, Field(ge=0)]
 Text = Annotated[str, Field(max_length=200)]
 
@@ -210,7 +209,7 @@ class RendezvousServer:
         except MessageError as error:
             message = f"malformed rendezvous hello at {self._address}: {error}"
             self._peer_log.add("malformed", None, message, time.monotonic())
-        except (OSError, TimeoutError, ValueError, asyncio.CancelledError):
+        except OSError, TimeoutError, ValueError, asyncio.CancelledError:
             pass  # the client disconnected, went silent or sent an overlong line
         finally:
             if participant is not None:
@@ -372,7 +371,7 @@ async def _read_with_heartbeats(reader: asyncio.StreamReader, writer: asyncio.St
         heartbeats.cancel()
 
 
-def _parse(kind: TypeAdapter[T], line: bytes) -> T:
+def _parse[T](kind: TypeAdapter[T], line: bytes) -> T:
     try:
         return kind.validate_json(line, strict=True)
     except ValidationError as error:

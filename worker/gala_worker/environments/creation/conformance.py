@@ -134,7 +134,7 @@ class ObservationChecker:
             array = np.asarray(value)
             if array.dtype == object and not any(each is None for each in array.flat):
                 array = array.astype(np.float64)
-        except (TypeError, ValueError, RuntimeError):  # ragged lists, or a tensor on a GPU
+        except TypeError, ValueError, RuntimeError:  # ragged lists, or a tensor on a GPU
             array = np.asarray(None)
         if array.dtype.kind not in "biuf":
             raise self._error(path, _abbreviate(repr(value)), f"holds numbers of shape {list(shape)}")

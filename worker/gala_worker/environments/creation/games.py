@@ -231,7 +231,7 @@ class GameEnv(gymnasium.Env[Any, Any]):
     def _to_array(self, what: str, by_name: Mapping[Any, Any]) -> Any:
         try:
             return np.array([np.asarray(by_name.get(name, 0), np.float64).item() for name in self._names])
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise SimulatorError(f"{self._id} must return one {what} for each agent, got {by_name!r:.80}") from None
 
     def _observe(

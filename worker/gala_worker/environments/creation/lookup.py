@@ -65,7 +65,7 @@ def accepts_keyword(function: Callable[..., Any], keyword: str) -> bool:
     """Return whether a call may pass the keyword. It may if the signature cannot be inspected."""
     try:
         parameters = inspect.signature(function).parameters
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return True
     return keyword in parameters or any(each.kind is each.VAR_KEYWORD for each in parameters.values())
 
@@ -74,7 +74,7 @@ def list_parameters(function: Callable[..., Any]) -> list[str]:
     """Return the names in a signature; none if it cannot be inspected."""
     try:
         return list(inspect.signature(function).parameters)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return []
 
 

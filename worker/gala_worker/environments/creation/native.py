@@ -215,7 +215,7 @@ def select_row(space: gymnasium.Space[Any], batch: Any, index: int) -> Any:
         return tuple(select_row(inner, part, index) for inner, part in zip(space.spaces, batch, strict=False))
     try:
         return copy.deepcopy(batch[index])
-    except (TypeError, IndexError, KeyError):
+    except TypeError, IndexError, KeyError:
         return batch
 
 

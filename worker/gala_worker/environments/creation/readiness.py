@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 from gala.errors import SimulatorError, describe_exception
 from gala_worker.environments.creation import connections
@@ -24,7 +24,6 @@ MAX_DELAY_SECONDS: Final = 5.0
 POLL_SECONDS: Final = 0.25
 _UNREACHABLE: Final = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EHOSTDOWN, errno.ENETDOWN)
 
-T = TypeVar("T")
 OnWait = Callable[[str], None]
 """Called several times a second during a wait, with what is awaited, and with "" if no simulator is late."""
 
@@ -82,7 +81,7 @@ def allow_waiting(seconds: float, on_wait: OnWait) -> Iterator[None]:
         _patience.reset(token)
 
 
-def wait_until_ready(name: str, action: Callable[[], T], retry: Callable[[], T]) -> T:
+def wait_until_ready[T](name: str, action: Callable[[], T], retry: Callable[[], T]) -> T:
     """Return the result of `action`. Within `allow_waiting`, call `retry` for as long as it meets an outage.
 
     Raises: SimulatorError if the time is over, and otherwise the error of the last attempt.

@@ -11,7 +11,7 @@ import random
 import secrets
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import numpy as np
 
@@ -23,8 +23,6 @@ from gala_worker.system.user_code.seeding import seed_global_rngs
 
 RETRIES: Final = 2
 
-T = TypeVar("T")
-
 
 class Redraw:
     """Watches the start of one simulator: its creation, and then its first reset."""
@@ -35,7 +33,7 @@ class Redraw:
         self._has_drawn = False
         self._connections = ConnectionWatch()
 
-    def attempt(self, action: Callable[[], T], retry: Callable[[], T], errors: type[Exception] = Exception) -> T:
+    def attempt[T](self, action: Callable[[], T], retry: Callable[[], T], errors: type[Exception] = Exception) -> T:
         """Return the result of `action`, or of `retry` if that fails after drawing numbers, or its server is not ready.
 
         Raises: the error of `action`, if the retries fail too. Otherwise as `wait_until_ready`.
@@ -48,7 +46,7 @@ class Redraw:
 
         return wait_until_ready(self._id, lambda: self._attempt(action, retry, errors), begin_again)
 
-    def _attempt(self, action: Callable[[], T], retry: Callable[[], T], errors: type[Exception]) -> T:
+    def _attempt[T](self, action: Callable[[], T], retry: Callable[[], T], errors: type[Exception]) -> T:
         before = _read_states()
         try:
             with self._connections.watch():

@@ -219,7 +219,7 @@ class SafeEnvWrapper(gymnasium.Wrapper[Any, Any, Any, Any]):
             raise
         try:
             observation, reward, terminated, truncated, info = result
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             found = f"{len(result)} values" if isinstance(result, tuple | list) else type(result).__name__
             raise self._old_api_error(f"step() returned {found} instead of 5 values") from None
         if not isinstance(reward, float):
@@ -286,7 +286,7 @@ class SafeEnvWrapper(gymnasium.Wrapper[Any, Any, Any, Any]):
             return float(value)
         try:
             return float(np.asarray(value).item())
-        except (TypeError, ValueError, RuntimeError):
+        except TypeError, ValueError, RuntimeError:
             is_array = isinstance(value, np.ndarray)
             found = f"of shape {list(value.shape)}" if is_array else f"{value!r:.80}"
             raise SimulatorError(f"{self._id} returned a {name} {found}; return a single value from step()") from None

@@ -301,7 +301,7 @@ class SimulatorProcess:
     def _on_answer(self) -> None:
         try:
             answer = self._read()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             self._end(None)
             return
         if answer.failure is not None:

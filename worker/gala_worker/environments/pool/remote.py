@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import gymnasium
 import numpy.typing as npt
@@ -18,8 +18,6 @@ from gala_worker.environments.pool.process import EncodedRequest, Limits
 from gala_worker.environments.pool.supervisor import PoolSupervisor
 from gala_worker.environments.pool.worker import create, encode
 from gala_worker.environments.vector import VectorSimulators
-
-T = TypeVar("T")
 
 
 class RemoteSimulator(WithoutAttributes):
@@ -72,7 +70,7 @@ class RemoteSimulator(WithoutAttributes):
         """See `VectorSimulators.may_use_torch_seed`."""
         return self.apply_to_one(VectorSimulators.may_use_torch_seed, seed)
 
-    def apply_to_one(self, function: Callable[..., T], *arguments: Any) -> T:
+    def apply_to_one[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Return `function(simulators, *arguments)`, which is called in the simulator's process."""
         self._process.submit(EncodedRequest("apply", encode("apply", function, *arguments)))
         self._wait()

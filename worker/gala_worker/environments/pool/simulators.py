@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from multiprocessing import heap
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import gymnasium
 import numpy as np
@@ -38,7 +38,6 @@ MAX_SUSPECTS: Final = 16
 """In a larger batch, a failure says too little about any one row."""
 Rows = slice | npt.NDArray[np.intp]
 """Some of the B rows, in ascending order."""
-_Result = TypeVar("_Result")
 _LOST: Final = [[True], [False], [False], [True]]
 """The flags of a row that has made no step and begins an episode; see `StepLayout.view`."""
 
@@ -415,12 +414,12 @@ class PooledSimulators:
             self._ask(requests, remember)
             self._settable.add(name)
 
-    def apply_to_one(self, function: Callable[..., _Result], *arguments: Any) -> _Result:
+    def apply_to_one[Result](self, function: Callable[..., Result], *arguments: Any) -> Result:
         """Return `function(simulators, *arguments)` for the `VectorSimulators` of the first process that is free.
 
         It waits for no slow step while another process can answer. If that one fails, the next is asked too.
         """
-        results: list[_Result] = []
+        results: list[Result] = []
         request = EncodedRequest("apply", encode("apply", function, *arguments), on_result=results.append)
         asked: SimulatorProcess | None = None
         while not results:

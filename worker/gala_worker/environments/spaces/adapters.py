@@ -64,7 +64,7 @@ class SpaceAdapter:
         }
         self.environment_observation_space = observation_space
         self.environment_action_space = action_space
-        observation_space, action_space = map(reorder, (observation_space, action_space), order)
+        observation_space, action_space = map(reorder, (observation_space, action_space), order, strict=False)
         self.ordered_action_space = action_space
         self._checker = MaskChecker(environment_id, self.environment_action_space, action_space)
         self.has_choices = bool(self._checker.sizes)

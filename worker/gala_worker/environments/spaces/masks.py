@@ -238,7 +238,7 @@ def _join_pieces(mask: Any, batch: _Batch, sizes: list[int]) -> npt.NDArray[Any]
         return np.concatenate(pieces, -1)
     try:
         array = np.asarray(mask)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise _Misfit("parts of different lengths") from None
     if array.dtype.kind not in "biuf":
         raise _Misfit(f"{mask!r:.80}")

@@ -142,7 +142,7 @@ class DeviceAdapter:
         try:
             for key in keys:
                 batch = batch[key]
-        except (KeyError, IndexError, TypeError):
+        except KeyError, IndexError, TypeError:
             batch = None
         if not is_tensor(batch) or batch.numel() != math.prod(shape):
             found = f"of shape {list(batch.shape)}" if is_tensor(batch) else f"{batch!r:.80}"

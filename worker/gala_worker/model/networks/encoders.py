@@ -13,7 +13,7 @@ import itertools
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self
 
 import numpy as np
 import torch
@@ -45,8 +45,6 @@ CACHE_BYTES: Final = 16 << 20
 MAX_CACHED: Final = 16_384
 MAX_RELATIVE_ERROR: Final = 0.05
 """Between two outputs for one input. bfloat16 rounds differently in batches of different sizes."""
-
-_Value = TypeVar("_Value")
 
 
 class FrozenEncoder(nn.Module):
@@ -221,7 +219,7 @@ class Encoders(nn.Module):
             raise SpecError([Problem(path=field, value=key, message=message, remedy=remedy)])
         return keys, found
 
-    def _substitute(self, values: Mapping[str, _Value], features: Sequence[_Value]) -> dict[Keys, _Value]:
+    def _substitute[Value](self, values: Mapping[str, Value], features: Sequence[Value]) -> dict[Keys, Value]:
         """Return the raw entries' `values` by their keys, with each encoder's `features` in place of its entries."""
         pairs = zip(self._members, features, strict=True)
         encoded = {name: (each.keys, value) for each, value in pairs for name in each.space.entries}

@@ -9,7 +9,7 @@ import functools
 import itertools
 import math
 from collections.abc import Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -29,10 +29,8 @@ RELU_GAIN = math.sqrt(2.0)
 # The stride of the first convolution, in pixels.
 _PATCH = 4
 
-_Layer = TypeVar("_Layer", nn.Linear, nn.Conv2d)
 
-
-def init_orthogonal(layer: _Layer, gain: float) -> _Layer:
+def init_orthogonal[Layer: (nn.Linear, nn.Conv2d)](layer: Layer, gain: float) -> Layer:
     """Initialise the layer with orthogonal weights of this gain and zero biases, and return it."""
     nn.init.orthogonal_(layer.weight, gain)
     assert layer.bias is not None

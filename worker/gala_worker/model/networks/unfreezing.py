@@ -70,8 +70,7 @@ def _is_helper(code: CodeType, helpers: set[str]) -> bool:
 
 def _is_callee(step: dis.Instruction) -> bool:
     """Return whether an instruction loads a name in order to call it, which the lowest bit of its argument says."""
-    has_flag = step.opname == "LOAD_GLOBAL" or (step.opname == "LOAD_ATTR" and sys.version_info >= (3, 12))
-    return step.opname == "LOAD_METHOD" or (has_flag and bool((step.arg or 0) & 1))
+    return step.opname in ("LOAD_GLOBAL", "LOAD_ATTR") and bool((step.arg or 0) & 1)
 
 
 def _list_nested(code: CodeType) -> list[CodeType]:

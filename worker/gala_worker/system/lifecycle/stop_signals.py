@@ -112,7 +112,7 @@ def call_user_handlers() -> None:
             os._exit = sys.exit  # type: ignore[assignment]
             try:
                 handler(number, frame)
-            except (SystemExit, KeyboardInterrupt):
+            except SystemExit, KeyboardInterrupt:
                 pass
             except Exception:  # user code
                 log.exception("the handler of %s has failed", signal.Signals(number).name)

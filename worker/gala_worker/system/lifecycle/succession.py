@@ -68,7 +68,7 @@ class FolderClaim:
         try:
             run_uid, _, incarnation = self._path.read_text(encoding="utf-8").rpartition(" ")
             return run_uid, int(incarnation)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None, 0
 
 

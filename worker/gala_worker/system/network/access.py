@@ -80,5 +80,5 @@ def _read(path: Path | None) -> str:
     """Return a file's text; empty, which matches no token, if it is missing or invalid."""
     try:
         return "" if path is None else path.read_text(encoding="ascii").strip()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""

@@ -57,6 +57,6 @@ def _is_own_ip(host: str) -> bool:
     try:
         with socket.socket(socket.AF_INET6 if ipaddress.ip_address(host).version == 6 else socket.AF_INET) as probe:
             probe.bind((host, 0))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True

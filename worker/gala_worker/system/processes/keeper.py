@@ -106,7 +106,7 @@ def _keep(owner: Connection[Any, Any], target: Target) -> NoReturn:
                 os.kill(child, STACK_SIGNAL)
                 time.sleep(0.05)
                 os.kill(child, signal.SIGKILL)
-    except (EOFError, ConnectionError):
+    except EOFError, ConnectionError:
         pass
     except OSError:  # such as a limit on the number of processes
         traceback.print_exc()

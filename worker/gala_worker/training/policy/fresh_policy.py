@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, NamedTuple, NoReturn, TypeVar
+from typing import Any, Final, NamedTuple, NoReturn
 
 import gymnasium
 import torch
@@ -31,8 +31,6 @@ log = logging.getLogger(__name__)
 
 TIMEOUT_SECONDS: Final = 300
 """Time for the new interpreter to import torch and build the network, and then for each answer."""
-
-_Answer = TypeVar("_Answer")
 
 
 class Blueprint(NamedTuple):
@@ -69,7 +67,7 @@ class FreshPolicy:
         self._in_use = threading.Lock()
         """Held during a question, since the learner may call `close` from another thread."""
 
-    def ask(self, question: Callable[[ActorCritic], _Answer]) -> _Answer | None:
+    def ask[Answer](self, question: Callable[[ActorCritic], Answer]) -> Answer | None:
         """Return `question(policy)`, or None after a logged failure. Both must be picklable."""
         try:
             return self._ask_child(question) if self.blueprint.custom_networks else question(self.blueprint.build())
@@ -93,14 +91,14 @@ class FreshPolicy:
             )
         return self._child
 
-    def _ask_child(self, question: Callable[[ActorCritic], _Answer]) -> _Answer | None:
+    def _ask_child[Answer](self, question: Callable[[ActorCritic], Answer]) -> Answer | None:
         child = self._open_child()
         try:
             with self._in_use:
                 child.receive(TIMEOUT_SECONDS)  # a large question would block for as long as the build hangs
                 child.send(question)
-                answer: _Answer = child.receive(TIMEOUT_SECONDS)
-        except (ChildProcessError, ValueError):
+                answer: Answer = child.receive(TIMEOUT_SECONDS)
+        except ChildProcessError, ValueError:
             if self._child is None:  # the learner is stopping, and has closed it
                 return None
             raise

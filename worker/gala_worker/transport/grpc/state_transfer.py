@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import grpc
 import grpc.aio
@@ -24,7 +24,7 @@ CHUNK_SECONDS: Final = 5.0
 DRAIN_SECONDS: Final = 10.0
 """The time that a closing learner waits for transfers in progress; it may hold the only copy of the state."""
 
-Context: TypeAlias = "grpc.aio.ServicerContext[bytes, bytes]"
+type Context = grpc.aio.ServicerContext[bytes, bytes]
 
 
 class StateServer:
@@ -64,7 +64,7 @@ class StateServer:
             async with asyncio.timeout(HELLO_SECONDS):
                 data = await context.read()
             return Reason.MALFORMED if data is grpc.aio.EOF else framing.decode_request(data)
-        except (MessageError, TimeoutError):
+        except MessageError, TimeoutError:
             return Reason.MALFORMED
         finally:
             self._num_pending -= 1

@@ -13,7 +13,7 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import grpc
 import grpc.aio
@@ -29,7 +29,7 @@ HANDSHAKE_SECONDS: Final = 10
 _NO_HANDSHAKE: Final = re.compile(r"failed to connect.*(handshake failed|Verification Check|Socket closed)", re.DOTALL)
 """Matches gRPC's errors for a peer that was reachable, but where one side rejected the other's certificate."""
 
-Handler: TypeAlias = "Callable[[AsyncIterator[bytes], grpc.aio.ServicerContext[bytes, bytes]], Awaitable[None]]"
+type Handler = Callable[[AsyncIterator[bytes], grpc.aio.ServicerContext[bytes, bytes]], Awaitable[None]]
 
 
 class MutualTls:

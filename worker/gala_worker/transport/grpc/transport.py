@@ -210,7 +210,7 @@ class GrpcTransport:
             return await state_transfer.fetch(
                 channel, self._wire.service, request, seconds=seconds, max_bytes=max_bytes
             )
-        except (TimeoutError, asyncio.CancelledError):
+        except TimeoutError, asyncio.CancelledError:
             is_abandoned = True
             raise
         except grpc.RpcError as error:

@@ -152,7 +152,7 @@ def _conform(space: gymnasium.Space[Any], batch: Any) -> Any:
     if isinstance(space, gymnasium.spaces.Dict):
         return {key: _conform(part, batch[key]) for key, part in space.items()}
     if isinstance(space, gymnasium.spaces.Tuple):
-        return tuple(map(_conform, space, batch)) if len(batch) == len(space) else batch
+        return tuple(map(_conform, space, batch, strict=False)) if len(batch) == len(space) else batch
     array, shape = np.asarray(batch), space.shape or ()
     fits = [size for size in array.shape[1:] if size != 1] == [size for size in shape if size != 1]
     return array.reshape(-1, *shape) if fits else batch

@@ -110,7 +110,7 @@ class SacRule:
         noise = rng.standard_normal((2 * steps.size, steps.actions.shape[1]), np.float32)
         arrays = steps.actions, self.scale.apply(steps.rewards), discounts, noise
         parts = inputs.actor, inputs.critic, *(upload(each, device) for each in arrays)
-        return map(partial(Minibatch, excess=self.scale.excess), *(each.chunk(count) for each in parts))
+        return map(partial(Minibatch, excess=self.scale.excess), *(each.chunk(count) for each in parts), strict=False)
 
     def record(self) -> dict[str, SupportsFloat]:
         """Return the last step's losses, and the temperature."""

@@ -100,7 +100,7 @@ def _list_required(function: Any, given: Mapping[str, Any]) -> list[str]:
     """Return the positional parameters that have no default and are not `given`."""
     try:
         parameters = inspect.signature(function).parameters.values()
-    except (TypeError, ValueError):  # compiled code may have no signature
+    except TypeError, ValueError:  # compiled code may have no signature
         return []
     return [
         each.name
@@ -175,7 +175,7 @@ class RunningController:
                 if (numbers != (whole := numbers.astype(space.dtype))).any() or whole not in space:
                     raise ValueError
                 return whole[()]
-        except (LookupError, TypeError, ValueError):
+        except LookupError, TypeError, ValueError:
             raise SimulatorError(
                 f"{FIELD}.id: {self.declared.id} returned {action!r:.80}, which is not in {abbreviate_space(space)}; "
                 "return only the action, as the environment's step takes it"
