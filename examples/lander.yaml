@@ -1,4 +1,5 @@
 # A ring of two PPO learners lands on the moon.
+# pip compiles Box2D, which needs swig and g++ (apt-get install swig g++). Pods need an image that has them, or Box2D.
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun
 metadata:

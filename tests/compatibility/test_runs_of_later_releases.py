@@ -15,7 +15,7 @@ from safetensors.torch import load_file
 
 import gala
 from gala import report
-from gala.errors import CheckpointError
+from gala.errors import CheckpointError, SimulatorError, UsageError
 from gala.formats.conventions import UNWRAPPED
 from gala.formats.run_events import read_events
 from gala.plan import RunPlan
@@ -45,11 +45,38 @@ BACKBONE = "trunk.body.0.2.weight"
 each_run = pytest.mark.parametrize(("release", "name"), CASES)
 
 
+NOTEBOOK = """
+import gymnasium
+import numpy as np
+
+
+class Guess(gymnasium.Env):
+    observation_space, action_space = gymnasium.spaces.Box(-1, 1, (2,)), gymnasium.spaces.Discrete(2)
+
+    def reset(self, *, seed=None, options=None):
+        super().reset(seed=seed)
+        self.steps, self.point = 0, self.np_random.uniform(-1, 1, 2).astype(np.float32)
+        return self.point, {}
+
+    def step(self, action):
+        reward = float(self.point[action])
+        self.steps, self.point = self.steps + 1, self.np_random.uniform(-1, 1, 2).astype(np.float32)
+        return self.point, reward, self.steps == 10, False, {}
+"""
+
+
+def repeat_notebook(source=NOTEBOOK, class_name="Guess"):
+    """Run the cells that made the run `notebook` under Python 3.11."""
+    exec(source, cells := {"__name__": "__main__"})
+    with pytest.raises(UsageError, match="is finished" if class_name == "Guess" else r"environment\.id"):
+        gala.train(
+            name="notebook", environment={"id": cells[class_name], "simulators": 4}, total_steps=200, progress=False
+        )
+
+
 @pytest.fixture
 def run(release, name, tmp_path, monkeypatch):
     """A copy of the run beside its modules: in runs/, or for `stored` in the folder that is its storage."""
-    if name == "notebook" and sys.version_info[:2] != (3, 11):
-        pytest.skip("code.pkl needs its Python version")
     stored = HERE / f"runs-{release}"
     modules = [Path(shutil.copy(module, tmp_path)).stem for module in stored.glob("*.py")]
     if name == "encoder":
@@ -58,7 +85,10 @@ def run(release, name, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.setenv("GALA_CODE_FILE", "")  # opening a run with code.pkl sets it
-    yield Path(shutil.copytree(stored / name, tmp_path / ("storage" if name == "stored" else "runs") / name))
+    copy = Path(shutil.copytree(stored / name, tmp_path / ("storage" if name == "stored" else "runs") / name))
+    if name == "notebook":
+        repeat_notebook()
+    yield copy
     for module in modules:
         sys.modules.pop(module, None)
 
@@ -76,6 +106,19 @@ def load_checkpoint(run, schema):
     if run.name == "stored":
         download_run(run.as_uri(), run := Path(tempfile.mkdtemp(dir=Path.cwd()), "stored"), checkpoints="newest")
     return checkpoint.load_latest(run / "learner-0/checkpoints", schema)
+
+
+def test_code_of_another_python_is_renewed_only_by_its_own_classes_and_kept(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("GALA_CODE_FILE", "")
+    run = Path(shutil.copytree(HERE / "runs-a2f1c27c/notebook", "runs/notebook"))
+    stored = (run / "code.pkl").read_bytes()
+    repeat_notebook(NOTEBOOK.replace("Guess", "Other"), "Other")
+    with pytest.raises(SimulatorError, match=r"for Python 3\.11.*repeat the run's gala\.train"):
+        gala.load(run)
+    repeat_notebook()
+    assert gala.load(run).predict([0.5, -0.5])[0] in (0, 1)
+    assert (run / "code-3.11.pkl").read_bytes() == stored
 
 
 @each_run
@@ -241,7 +284,6 @@ def test_a_pickled_policy_acts_like_its_model(release, run):
     ("release", "name"), [("517683ff", "crashed"), ("0b7c6418", "memory"), ("04fa3e3d", "unnamed")]
 )
 @pytest.mark.filterwarnings("ignore:the model takes the raw observations")
-@pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="cloudpickle needs its Python version")
 def test_a_whole_pickled_model_acts_like_the_stored_one(release, run):
     pickled = pickle.loads((HERE / f"runs-{release}/model.pkl").read_bytes())
     env = importlib.import_module("brittle").Pole() if release == "517683ff" else gymnasium.make("CartPole-v1")

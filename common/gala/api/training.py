@@ -110,6 +110,8 @@ def train(
         )
     for warning in list_lost_settings(run.spec, document.files):
         warn(warning)
+    with translate_read_errors(directory.path):
+        code_file.renew(directory.path, document.files)
     code, passed = 0, [FinishedError] if recalled and recalled.has_begun else []  # the job has completed this call
     with code_file.use_originals(document.objects if debug else {}), suppress(*passed):
         code = local.start(

@@ -15,6 +15,7 @@ import json
 import operator
 import os
 import pickle
+import re
 import sys
 import uuid
 import weakref
@@ -27,6 +28,7 @@ from typing import Any, Final
 from gala import names
 from gala.errors import SimulatorError, describe_exception
 from gala.pickled._originals import ORIGINALS, Copy, PinnedGlobals, share
+from gala.support import atomic
 from gala.support.safe_json import at
 
 FILE: Final = "code.pkl"
@@ -63,6 +65,18 @@ def pack(groups: Sequence[Mapping[str, object]], by_value: Collection[ModuleType
 def list_groups(content: bytes) -> list[bytes]:
     """Return the pickled groups in the result of `pack`, without unpickling the user's objects."""
     return [group for _, group in pickle.loads(content.partition(b"\n")[2])]
+
+
+def renew(run_dir: Path, files: Mapping[str, bytes]) -> None:
+    """Replace a run's file of another Python by a script's new one with the same names. The former stays beside it."""
+    if FILE not in files or not os.path.isfile(file := run_dir / FILE):  # noqa: PTH113 - never raises
+        return
+    header, _, content = _read(file).partition(b"\n")
+    if (old := re.fullmatch(rf"{FORMAT} (Python ([\d.]+))".encode(), header)) and old[1] != _PYTHON.encode():
+        both = (pickle.loads(each) for each in (content, files[FILE].partition(b"\n")[2]))
+        if operator.eq(*({name for held, _ in groups for name in held} for groups in both)):
+            atomic.replace(file.with_stem(f"code-{old[2].decode()}"), header + b"\n" + content, private=True)
+            atomic.replace(file, files[FILE], private=True)
 
 
 def is_needed(document: Mapping[str, Any]) -> bool:
@@ -127,7 +141,7 @@ def find_object(name: str) -> object | None:
     stored_format, _, python = header.decode(errors="replace").partition(" ")
     if stored_format != FORMAT:
         raise SimulatorError(f"{file} is damaged or from a newer GALA: it does not begin with {FORMAT}")
-    _check_python(file, python)
+    _check_python(file, python, "repeat the run's gala.train with its name under this Python, which renews the file")
     try:
         suffix, unpickle = _own_copies.get((hashlib.sha256(content).hexdigest(), _unpickle))
         return next((unpickle(group, suffix)[name] for held, group in pickle.loads(content) if name in held), None)
@@ -182,13 +196,13 @@ def _dump(target: object, data: type | tuple[()], pinned: PinnedGlobals | None) 
 
 def restore_with_code(python: str, content: bytes, outside: Mapping[int, object]) -> object:
     """Undo `reduce_with_code`. Users' pickles name this function. Raises: SimulatorError."""
-    _check_python("the pickled model", python)
+    _check_python("the pickled model", python, "load the model from its run with gala.load")
     return _Unpickler(content, uuid.uuid4().hex, outside).load()
 
 
-def _check_python(source: object, python: str) -> None:
+def _check_python(source: object, python: str, remedy: str) -> None:
     if python != _PYTHON:  # bytecode of another version can crash the interpreter
-        raise SimulatorError(f"{source} holds code for {python[:20]}, and this is {_PYTHON}; use that version")
+        raise SimulatorError(f"{source} holds code for {python[:20]}, and this is {_PYTHON}; {remedy}")
 
 
 @functools.lru_cache(maxsize=4)

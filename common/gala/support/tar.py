@@ -1,8 +1,7 @@
 """Reading and extraction of untrusted tar archives.
 
-Only regular files and folders below the target are accepted, up to a limit on their number and total size. The checks
-are implemented here because `tarfile`'s extraction filters are missing from some Python 3.11 releases that
-distributions still ship.
+Only regular files and folders below the target are accepted, up to a limit on their number and total size. `tarfile`'s
+extraction filters have no such limits, and accept links.
 """
 
 from __future__ import annotations

@@ -343,7 +343,6 @@ def test_the_process_serves_its_status_and_a_usable_archive_until_sigterm(
         assert len(status["sha256"]) == 64
         fetched = tmp_path / "fetched"
         with tarfile.open(fileobj=io.BytesIO(get(f"{base}/archive"))) as archive:
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian's Python 3.11.2 has no filters
             archive.extractall(fetched)
     finally:
         process.send_signal(signal.SIGTERM)

@@ -386,10 +386,10 @@ pathlib.Path("code.pkl").write_bytes(code_file.pack([{"Aim": Aim}]))
 os.environ[code_file.ENV_CODE_FILE] = "code.pkl"
 sources = SourceHashes(RunSpec.model_validate({"environment": {"id": "gala.pickled:Aim"}}))
 sources.read()
-print([sources.list_changes({"Aim": each}) for each in ("e857e99d605a29ef", "another")])
+print([sources.list_changes({"Aim": each}) for each in ("a3de441064299dcf", "another")])
 """
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 13), reason="later classes have more attributes")
 def test_the_hash_that_0_8_0_stored_for_a_scripts_class_is_still_compared():
+    """That of 0.8.0 under Python 3.14."""
     assert subprocess.check_output([sys.executable, "-c", OF_0_8_0], text=True).strip() == "[set(), {'Aim'}]"

@@ -86,6 +86,13 @@ class SpaceAdapter:
         """The policy's observation space; see `Simulators.observation_space`."""
         self.action_space, self._act = adapt_actions(environment_id, action_space)
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Create the converters anew. Pickled ones are bytecode, which crashes another version of Python."""
+        if layouts := (options := state["_options"]).pop("layouts", None):  # up to 0.8.0
+            options["order"] = tuple(tuple(str(each.get("key")) for each in layout or ()) for layout in layouts)
+        made = SpaceAdapter(state["environment_observation_space"], state["environment_action_space"], **options)
+        vars(self).update(vars(made) | state, _observe=made._observe, _act=made._act)
+
     @classmethod
     def for_run(cls, environment: Environment, *own_spaces: gymnasium.Space[Any], **options: Any) -> SpaceAdapter:
         """Return the adapter for the observation and action spaces of a run's environment."""
