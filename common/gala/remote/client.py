@@ -413,7 +413,7 @@ def _match_kubectl(loader: Any, configuration: Any) -> None:
 def _create_ssl_context(configuration: Any) -> ssl.SSLContext:
     """Return a context that accepts the same CAs as kubectl.
 
-    By default, Python 3.13 and later reject CAs without key identifiers, such as those of EKS.
+    By default, Python rejects CAs without key identifiers, such as those of EKS.
     """
     from urllib3.util import create_urllib3_context
 

@@ -111,6 +111,7 @@ class KubeClient:
         each.
         """
         configuration.connection_pool_maxsize = concurrency
+        configuration.disable_strict_ssl_verification = True  # EKS has CAs without key identifiers
         # Connect directly, as kopf's watches do. aiohttp ignores CIDR ranges such as 10.0.0.0/8 in NO_PROXY, so it
         # would use a proxy meant for external traffic; ~/.netrc must not apply either.
         configuration.client_session_kwargs = {"trust_env": False}

@@ -7,6 +7,7 @@ nothing is blocked while the operator is down.
 from __future__ import annotations
 
 import itertools
+import ssl
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
@@ -102,9 +103,17 @@ def build_watch_settings() -> kopf.OperatorSettings:
     return settings
 
 
+class _Connection(kopf.ConnectionInfo):
+    def as_ssl_context(self) -> ssl.SSLContext:
+        """Accept the CAs that kubectl does; see `KubeClient`."""
+        context = super().as_ssl_context()
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        return context
+
+
 def _build_connection_info(configuration: Configuration) -> kopf.ConnectionInfo:
     header = configuration.api_key.get("BearerToken") or configuration.api_key.get("authorization") or ""
-    return kopf.ConnectionInfo(
+    return _Connection(
         server=configuration.host,
         ca_path=configuration.ssl_ca_cert,
         insecure=not configuration.verify_ssl,

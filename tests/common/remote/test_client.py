@@ -18,7 +18,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-import urllib3
 import yaml
 from kubernetes.client import ApiException
 from kubernetes.stream import ws_client
@@ -203,10 +202,7 @@ def tls_cluster(tmp_path: Path) -> Iterator[FakeCluster]:
         yield cluster
 
 
-def test_a_ca_that_kubectl_accepts_is_accepted(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, tls_cluster: FakeCluster
-) -> None:
-    monkeypatch.setattr(urllib3.util.ssl_, "sys", SimpleNamespace(version_info=(3, 13)))  # 3.13 rejects such a CA
+def test_a_ca_that_kubectl_accepts_is_accepted(tmp_path: Path, tls_cluster: FakeCluster) -> None:
     config = yaml.safe_load((tmp_path / "config").read_text())
     config["clusters"][0]["cluster"]["certificate-authority"] = "ca.crt"
     (tmp_path / "config").write_text(yaml.safe_dump(config))

@@ -216,7 +216,7 @@ def test_a_denial_names_the_identity_in_use(bucket, service, configure, tmp_path
 @pytest.fixture
 def private_server(tmp_path):
     """A server whose certificate is from a private CA, and that CA's file."""
-    folder = certificates.mount(tmp_path / "tls", certificates.Authority().secret("localhost"))
+    folder = certificates.mount(tmp_path / "tls", certificates.Authority(is_strict=True).secret("localhost"))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(folder / "tls.crt", folder / "tls.key")
     with serve(lambda request: EMPTY_LISTING, context) as server:

@@ -20,11 +20,15 @@ _numbers = itertools.count()
 class Authority:
     """A certificate authority that signs learner certificates."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_strict: bool = False) -> None:
+        """Only a strict one has the extensions that Python demands by default, and that EKS leaves out."""
+        self._is_strict = is_strict
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"authority {next(_numbers)}")])
         own = self._certificate(self._name, self._key, (-1, 48))  # it may be made at collection, hours before its use
         own = own.add_extension(x509.BasicConstraints(True, None), critical=True)
+        if is_strict:
+            own = own.add_extension(x509.KeyUsage(*[False] * 5, True, True, False, False), critical=True)
         self.root = _pem(own.sign(self._key, hashes.SHA256()))
 
     def secret(
@@ -45,7 +49,7 @@ class Authority:
 
     def _certificate(self, subject: x509.Name, key: Key, hours: tuple[int, int] = (-1, 1)) -> x509.CertificateBuilder:
         now = datetime.datetime.now(datetime.UTC)
-        return (
+        made = (
             x509.CertificateBuilder()
             .subject_name(subject)
             .issuer_name(self._name)
@@ -54,6 +58,12 @@ class Authority:
             .not_valid_before(now + hours[0] * HOUR)
             .not_valid_after(now + hours[1] * HOUR)
         )
+        if self._is_strict:
+            made = made.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+            made = made.add_extension(
+                x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False
+            )
+        return made
 
 
 def mount(folder: Path, data: dict[str, bytes]) -> Path:
