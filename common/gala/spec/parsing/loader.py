@@ -57,7 +57,7 @@ _REMEDIES: Final = {
 class _Loader(yaml.SafeLoader):
     """A safe loader for the JSON types only. It has separate tables, because PyYAML's are shared by the process."""
 
-    yaml_implicit_resolvers: dict[str, Any] = {}  # noqa: RUF012 - PyYAML's interface
+    yaml_implicit_resolvers: dict[Any, Any] = {}  # noqa: RUF012 - PyYAML's interface
     yaml_constructors = {  # noqa: RUF012 - PyYAML's interface
         **{
             f"{_TAGS}{kind}": yaml.SafeLoader.yaml_constructors[f"{_TAGS}{kind}"]
@@ -84,6 +84,7 @@ class _Loader(yaml.SafeLoader):
     def scan_plain(self) -> yaml.ScalarToken:
         """Refuse a no-break space as indentation. YAML reads it as a letter, which would give unknown fields."""
         token: yaml.ScalarToken = super().scan_plain()
+        assert token.start_mark is not None and token.end_mark is not None  # noqa: PT018
         start = token.start_mark.index
         if found := _MISPLACED_SPACE.search(self.buffer[start : token.end_mark.index]):
             before = self.buffer[: start + found.start()]

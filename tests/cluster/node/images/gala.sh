@@ -34,21 +34,21 @@ worker_imports=(
 	gala_worker.{__main__,bootstrap,evaluate,learner.worker,pod.runner,results.pipeline} gala.report.run_figures.plots
 	gymnasium.envs.classic_control obstore
 )
+volumes=()
 compile() { # NAME MODULE...
 	local name=$1 container
 	shift
 	container=$(buildah from --pull-never "$name")
-	buildah run --user 0 --env PYTHONDONTWRITEBYTECODE= "$container" python -c "$(printf 'import %s\n' "$@")"
+	buildah run "${volumes[@]}" --user 0 --env PYTHONDONTWRITEBYTECODE= "$container" python -c "$(printf 'import %s\n' "$@")"
 	buildah commit -q --rm --format docker "$container" "$name" >/dev/null
 }
-build() { # NAME TARGET OPTION...
+build() { # NAME TARGET
 	local name=$1 target=$2
 	local -n imports=${target}_imports
-	shift 2
 	! buildah inspect --type image "$name" >/dev/null 2>&1 || return 0
 	log "building $name"
 	SECONDS=0
-	"$GALA_HOME/images/build.sh" "$name" "$project" --target "$target" "$@" \
+	"$GALA_HOME/images/build.sh" "$name" "$project" --target "$target" "${volumes[@]}" \
 		--label "org.opencontainers.image.version=${name##*:}"
 	compile "$name" "${imports[@]}"
 	log "built $name in $SECONDS s"
@@ -58,6 +58,10 @@ build() { # NAME TARGET OPTION...
 }
 [ -e "$CONTAINERS_STORAGE_CONF" ] || "$GALA_HOME/images/base.sh"
 build "$operator" operator
+for package in "${GALA_CUDA_PACKAGES[@]}"; do
+	mkdir -p "$GALA_CUDA/$package"
+	volumes+=(-v "$GALA_CUDA/$package:$GALA_SITE_PACKAGES/$package")
+done
 build "$worker" worker
 [ "${1:-}" != --stock ] || "$GALA_HOME/load-image.sh" --stock "$operator" "$worker" >&2
 flock -u 9 # several nodes may load them at once
