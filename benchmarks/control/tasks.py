@@ -50,7 +50,8 @@ MOTOR: Final = "Cont-CC-PMSM-v0"
 def make_motor() -> Env:
     """Return the current control of a synchronous motor, with random references. An overcurrent trips it."""
     importlib.import_module("gym_electric_motor")
-    return FlattenObservation(gym.make(MOTOR, max_episode_steps=500, disable_env_checker=True, visualization=()))
+    flat: Env = FlattenObservation(gym.make(MOTOR, max_episode_steps=500, disable_env_checker=True, visualization=()))
+    return flat
 
 
 class MotorPi:
@@ -138,7 +139,8 @@ class ReactorNmpc:
 
 def make_arm() -> Env:
     """Return a robot arm that moves to a random point, and is rewarded by the distance. It cannot fail."""
-    return FlattenObservation(gym.make("gymnasium_robotics:FetchReachDense-v4", disable_env_checker=True))
+    flat: Env = FlattenObservation(gym.make("gymnasium_robotics:FetchReachDense-v4", disable_env_checker=True))
+    return flat
 
 
 class ArmProportional:
@@ -235,7 +237,8 @@ def make_highway() -> Env:
         "duration": 20,
         "offroad_terminal": True,
     }
-    return FlattenObservation(gym.make("highway_env:highway-v0", config=config, disable_env_checker=True))
+    flat: Env = FlattenObservation(gym.make("highway_env:highway-v0", config=config, disable_env_checker=True))
+    return flat
 
 
 class HighwayIdm:

@@ -54,7 +54,10 @@ def make_environment(task: str, contender: str) -> gymnasium.Env[Any, Any]:
     """Create a task. Stable-Baselines3 refuses MiniGrid's mission text, so it gets the other entries as a vector."""
     env = gymnasium.make(task)
     if (task, contender) == (DOOR_KEY, STABLE_BASELINES3):
-        return wrappers.FlattenObservation(wrappers.FilterObservation(env, ["direction", "image"]))
+        flat: gymnasium.Env[Any, Any] = wrappers.FlattenObservation(
+            wrappers.FilterObservation(env, ["direction", "image"])
+        )
+        return flat
     return env
 
 

@@ -15,7 +15,8 @@ def make(game: str = "breakout") -> gymnasium.Env[Any, Any]:
     kwargs = {"game": game, "use_minimal_action_set": True}
     made = gymnasium.make(EnvSpec("MinAtar", "minatar.gym:BaseEnv", max_episode_steps=1000, kwargs=kwargs))
     space = gymnasium.spaces.Box(0, 255, made.observation_space.shape, np.uint8)
-    return wrappers.TransformObservation(made, lambda planes: planes * np.uint8(255), space)
+    env: gymnasium.Env[Any, Any] = wrappers.TransformObservation(made, lambda planes: planes * np.uint8(255), space)
+    return env
 
 
 gymnasium.register("MinAtar-Breakout-v0", "minatar_breakout:make")

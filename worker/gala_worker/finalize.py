@@ -97,7 +97,7 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
     models = {rank: found_models[rank] for rank in related.kept}
     progress({"event": "averaging", "ranks": sorted(models)})
     tensors = average_models(models, related.kept)
-    card = make_card(plan, models, schema.hash) | related.to_json() | {model_card.SOURCES: sources}
+    card: dict[str, Any] = make_card(plan, models, schema.hash) | related.to_json() | {model_card.SOURCES: sources}
     # The run has reached its total even if a late learner's model is the best.
     reached = min(max(_steps(model) or 0 for model in found_models.values()), plan.total_steps)
     card["globalSteps"] = max(card["globalSteps"], reached)

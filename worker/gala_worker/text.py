@@ -59,7 +59,7 @@ def _replace(whole: Any, path: Keys, convert: Callable[[Any], Any]) -> Any:
     if not path:
         return convert(whole)
     is_keyed = hasattr(whole, "items")
-    parts = dict(whole.items() if is_keyed else enumerate(whole))
+    parts: dict[Any, Any] = dict(whole.items() if is_keyed else enumerate(whole))
     parts[path[0]] = _replace(parts[path[0]], path[1:], convert)
     if isinstance(whole, gymnasium.Space):
         return spaces.Dict([*parts.items()]) if is_keyed else spaces.Tuple(parts.values())

@@ -124,7 +124,7 @@ def add_curves(curves: Sequence[Curve]) -> Curve:
         hold = 2 * float(np.median(np.diff(one.x))) if one.x.size > 1 else math.inf
         is_active = (grid >= one.x[0] - hold) & (grid <= one.x[-1] + hold)
         rows.append(np.where(is_active, np.interp(grid, one.x, one.y), math.nan))
-    return Curve(grid, np.where(np.isnan(rows).all(axis=0), math.nan, np.nansum(rows, axis=0)))
+    return Curve(grid, np.where(np.isnan(np.asarray(rows)).all(axis=0), math.nan, np.nansum(rows, axis=0)))
 
 
 def compute_rolling_maximum(points: Curve, window: float) -> Curve:

@@ -83,7 +83,7 @@ class BatchWatch:
             parts = [torch.as_tensor(each).reshape(valid.size, -1) for each in shown]
             parts = [part[:, :: 1 + part.shape[1] // MOST_INPUTS].cpu().float() for part in parts]
             self._action_size = parts[-1].shape[1]
-            self._steps.append(torch.cat(parts, 1)[valid.ravel()])
+            self._steps.append(torch.cat(parts, 1)[torch.from_numpy(valid.flatten())])
         is_dense = self._judge(rewards[valid])
         if (seen := Seen(is_dense, longest, self._lengths == {longest})) != self.seen:
             self.seen = seen

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import torch
@@ -70,7 +70,7 @@ class Suspicion:
             self._centre = steps.vectors.nan_to_num().mean((0, 1))
         history.append(steps)
         for t, column in np.argwhere(failed):
-            places = [
+            places: list[tuple[Any, Any]] = [
                 (each, np.flatnonzero(each.tried[: t + 1 if each is steps else None, column])) for each in history
             ]
             parts = (torch.cat([each[field][rows, column] for each, rows in places]) for field in range(3))

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import replace
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
@@ -181,6 +181,7 @@ class NumpyGradient:
         mlp.actor.backward(activations, gradient[: len(activations[-1])], self._of_actor)
 
         activations = mlp.critic.forward(inputs)
+        slope: Any
         values, slope = activations[-1], 2.0 * weight * hyper.value_coefficient
         if clip_range is not None and (bound := hyper.value_clip_range) is not None:
             acted = transitions.values.take(chosen)

@@ -247,9 +247,9 @@ def _create_wrapped(
             env = gymnasium.wrappers.TimeLimit(env, limit)
     else:
         env = create_environment(environment.id, spec, kwargs)
-    env = apply_wrappers(env, environment)
-    complete_reset_signatures(env)
-    return env
+    wrapped: gymnasium.Env[Any, Any] = apply_wrappers(env, environment)
+    complete_reset_signatures(wrapped)
+    return wrapped
 
 
 def _choose_mode(environment: Environment, spec: EnvSpec) -> str:

@@ -81,8 +81,8 @@ class RemoteSimulator(WithoutAttributes):
         """See `VectorSimulators.step`."""
         self._process.submit(EncodedRequest("play", encode("play", actions, controlled)))
         self._wait()
-        step: Transition
-        step, episodes = self._process.result
+        result: tuple[Transition, list[Episode]] = self._process.result
+        step, episodes = result
         self._episodes += episodes
         return step
 

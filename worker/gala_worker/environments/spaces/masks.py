@@ -154,7 +154,7 @@ class MaskChecker:
                 is_given = mask.get(f"_{key}", True) if f"_{key}" in marks else True
                 if np.shape(is_given) not in ((), batch):
                     raise _Misfit(f"shape {list(np.shape(is_given))} for the key '_{key}'")
-                flags &= own | np.logical_not(is_given)[..., None]
+                flags &= own | np.expand_dims(np.logical_not(is_given), -1)
             elif key not in marks:
                 raise _Misfit(f"the key {child.name!r}, which the actions lack")
         return flags

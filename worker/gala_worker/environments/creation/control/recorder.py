@@ -44,7 +44,7 @@ class Recorder:
         self._tally = InfoTally(num, environment)
         self._info_names = [*self._tally.read_step({})][:MAX_SERIES]
         self._series: dict[tuple[str, str], Values] = {}
-        self._kept = np.empty(0)
+        self._kept = np.empty((0, 0, 0))
         """[B, places, 1 + series]: the step's number and its values. The places are the points, the last, the peaks."""
         self._peaks = np.full((num, 2 * len(self._info_names)), -np.inf)
         self._steps, self._strides = np.zeros(num, np.int64), np.ones(num, np.int64)
