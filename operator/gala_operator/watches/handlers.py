@@ -103,7 +103,7 @@ def build_watch_settings() -> kopf.OperatorSettings:
     return settings
 
 
-class _Connection(kopf.ConnectionInfo):
+class _ClusterConnection(kopf.ConnectionInfo):
     def as_ssl_context(self) -> ssl.SSLContext:
         """Accept the CAs that kubectl does; see `KubeClient`."""
         context = super().as_ssl_context()
@@ -113,7 +113,7 @@ class _Connection(kopf.ConnectionInfo):
 
 def _build_connection_info(configuration: Configuration) -> kopf.ConnectionInfo:
     header = configuration.api_key.get("BearerToken") or configuration.api_key.get("authorization") or ""
-    return _Connection(
+    return _ClusterConnection(
         server=configuration.host,
         ca_path=configuration.ssl_ca_cert,
         insecure=not configuration.verify_ssl,
