@@ -11,6 +11,7 @@ import contextlib
 import os
 import signal
 import threading
+import traceback
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from types import FrameType
@@ -64,7 +65,9 @@ class InProcessWorker(GuardedProcess):
             with _enter(self._environment, self._directory), self._stop_on_signals(interrupts):
                 is_done = run_worker(self._on_created, on_tick, for_ring=self._for_ring)
                 code = EXIT_COMPLETE if is_done else 128 + signal.SIGTERM
-        except bdb.BdbQuit:
+        except (Exception, SystemExit) as error:
+            if not _is_quit(error):
+                raise
             interrupts.received.append(signal.SIGINT)
             code = 128 + signal.SIGINT
         finally:
@@ -121,3 +124,10 @@ def _enter(environment: Mapping[str, str], directory: Path | str | None) -> Iter
             yield
     finally:
         set_variables(before)
+
+
+def _is_quit(error: BaseException) -> bool:
+    """Return whether the debugger has raised this error or its cause. After `breakpoint()`, it quits by `sys.exit`."""
+    frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
+    is_own = isinstance(error, bdb.BdbQuit) or any(frame.f_code.co_qualname == "Pdb.do_quit" for frame in frames)
+    return is_own or (error.__cause__ is not None and _is_quit(error.__cause__))

@@ -17,7 +17,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from multiprocessing import util
 from typing import Any, Final
 
@@ -391,9 +391,18 @@ def prepare_start_method() -> str:
     """
     if fork_safety.is_fork_safe():
         return "fork"
+    _forget_inherited_server(os.getpid())
     multiprocessing.set_forkserver_preload(["torch", "gala_worker.environments.pool.worker"])
     _choose_socket_folder()
     return "forkserver"
+
+
+@cache
+def _forget_inherited_server(pid: int) -> None:
+    """Give each process its own fork server. A fork would fail to wait for that of its parent."""
+    from multiprocessing import forkserver
+
+    vars(vars(forkserver)["_forkserver"]).update(vars(forkserver.ForkServer()))
 
 
 def _choose_socket_folder() -> None:
