@@ -19,7 +19,6 @@ from collections.abc import Callable, Hashable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from multiprocessing import reduction
 from multiprocessing.connection import Connection
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
@@ -34,6 +33,7 @@ from gala_worker.environments.pool.failures import ProcessFailure, RestartBudget
 from gala_worker.environments.pool.worker import Answer, Command, Description, LogLine, ResetResult, encode
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.system import notices
+from gala_worker.system.processes import descriptors
 from gala_worker.system.processes.keeper import Keeper
 from gala_worker.system.user_code import packages, source_hashes
 
@@ -270,8 +270,7 @@ class SimulatorProcess:
 
     def _launch(self) -> None:
         self._state, self._connection = "running", self.keeper.start_child()
-        with socket.fromfd(self._connection.fileno(), socket.AF_UNIX, socket.SOCK_STREAM) as end:
-            end.setblocking(True)  # a user's `socket.setdefaulttimeout` would apply to it
+        with descriptors.open_socket(self._connection) as end:
             for option in (socket.SO_SNDTIMEO, socket.SO_RCVTIMEO):
                 end.setsockopt(socket.SOL_SOCKET, option, struct.pack("ll", TRANSFER_SECONDS, 0))
         self._owner.selector.register(self._connection, selectors.EVENT_READ, self._on_answer)
@@ -283,7 +282,7 @@ class SimulatorProcess:
         try:
             self._connection.send_bytes(request.content)
             if request.descriptor is not None:
-                reduction.send_handle(self._connection, request.descriptor, 0)
+                descriptors.send(self._connection, request.descriptor)
         except OSError:
             self._end(None)
 

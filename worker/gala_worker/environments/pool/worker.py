@@ -17,7 +17,6 @@ import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from multiprocessing import reduction
 from multiprocessing.connection import Connection
 from typing import Any, Final, Literal, NamedTuple, NoReturn
 
@@ -41,6 +40,7 @@ from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.system.lifecycle.slow_imports import exit_now
 from gala_worker.system.notices import Channel
+from gala_worker.system.processes import descriptors
 from gala_worker.system.processes.keeper import STACK_SIGNAL
 from gala_worker.system.user_code import fork_safety, packages, source_hashes, user_program
 
@@ -281,7 +281,7 @@ class _Server:
             case "share":
                 self._share(*arguments)
             case "journal":
-                self._journal = Journal(reduction.recv_handle(self._connection))
+                self._journal = Journal(descriptors.receive(self._connection))
                 simulators.keep_journal(self._journal.add)
             case "set_attr":
                 with connections.blame_broken(self._unrelated):
@@ -291,7 +291,7 @@ class _Server:
         return None
 
     def _share(self, layout: StepLayout, rows: slice) -> None:
-        descriptor = reduction.recv_handle(self._connection)
+        descriptor = descriptors.receive(self._connection)
         rewards, flags, observations = layout.view(mmap.mmap(descriptor, layout.num_bytes))
         os.close(descriptor)
         self._rewards, self._flags, self._observations = rewards[rows], flags[:, rows], observations[rows]

@@ -16,12 +16,12 @@ import time
 import traceback
 import weakref
 from collections.abc import Callable
-from multiprocessing import reduction
 from multiprocessing.connection import Connection, wait
 from typing import Any, Final, NoReturn
 
 from gala.processes import descendants
 from gala.processes.guard import adopt_orphans, exit_with_parent
+from gala_worker.system.processes import descriptors
 
 STACK_SIGNAL: Final = getattr(signal, "SIGUSR2", 0)
 """A child gets it shortly before it is killed, and may print its stack. Windows has neither it nor keepers."""
@@ -55,7 +55,7 @@ class Keeper:
         _own_ends.add(ours)
         with theirs, contextlib.suppress(ConnectionError):  # the caller then reads the end of both connections
             self.connection.send("start")
-            reduction.send_handle(self.connection, theirs.fileno(), self._process.pid)
+            descriptors.send(self.connection, theirs.fileno())
         return ours
 
     def kill_child(self) -> None:
@@ -99,7 +99,7 @@ def _keep(owner: Connection[Any, Any], target: Target) -> NoReturn:
                     _end_descendants()
                     owner.send(code)
             elif (order := owner.recv()) == "start":
-                child = _fork(target, Connection(reduction.recv_handle(owner)), owner, woken, wake)
+                child = _fork(target, Connection(descriptors.receive(owner)), owner, woken, wake)
             elif order == "stop":
                 break
             elif child:

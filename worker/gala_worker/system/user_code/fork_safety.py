@@ -44,7 +44,8 @@ def is_fork_safe() -> bool:
     # Only a fork can tell whether `torch.cuda.is_available()` has touched the driver. It also ends OpenBLAS's threads.
     if (child := os.fork()) == 0:
         os._exit(int(torch is not None and torch.cuda._is_in_bad_fork()))
-    return os.waitpid(child, 0)[1] == 0 and _threads.isdisjoint(_list_threads())
+    loses_gpu = os.waitpid(child, 0)[1] != 0 and torch is not None and torch.cuda.is_available()
+    return not loses_gpu and _threads.isdisjoint(_list_threads())
 
 
 def _list_threads() -> set[int]:
