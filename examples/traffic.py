@@ -99,7 +99,7 @@ class Junction(gymnasium.Env[Observation, np.int64]):
         readings[:, 2] /= SPEED_LIMIT
         outside = len(sumo.simulation.getSubscriptionResults()[constants.VAR_PENDING_VEHICLES])
         delay = STEP_SECONDS * (readings[:, 0] @ (1 - readings[:, 2]) + outside)
-        observation = np.append(readings, self.green).astype(np.float32)
+        observation = np.append(readings, [self.green]).astype(np.float32)
         return observation, float(-delay / self._arrivals.sum()), False, end >= EPISODE_SECONDS, {}
 
     def run_until(self, seconds: int) -> None:

@@ -56,7 +56,7 @@ class InventoryBaseStock:
 
     def __call__(self, observation: Any) -> Any:
         backlog, stocks, arriving = observation[1], observation[2:5], np.reshape(observation[5:13], (2, 4)).sum(1)
-        return self._levels - (np.cumsum(stocks + np.append(arriving, 0)) - backlog)
+        return self._levels - (np.cumsum(stocks + np.append(arriving, [0])) - backlog)
 
 
 class Microgrid(gym.Env[Any, Any]):

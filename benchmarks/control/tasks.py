@@ -151,7 +151,7 @@ class ArmProportional:
 
     def __call__(self, observation: Any) -> Any:
         parts = gym.spaces.unflatten(self._space, observation)
-        return np.append(self._gain * (parts["desired_goal"] - parts["achieved_goal"]), 0)
+        return np.append(self._gain * (parts["desired_goal"] - parts["achieved_goal"]), [0])
 
 
 class Quadrotor(gym.Env[Any, Any]):

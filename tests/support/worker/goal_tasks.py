@@ -189,7 +189,7 @@ class OnATable(Count):
     )
 
     def observe(self):
-        goals = {key: np.append(value, self.number) for key, value in super().observe().items()}
+        goals = {key: np.append(value, [self.number]) for key, value in super().observe().items()}
         return goals | {"observation": np.array([self.number], float)}
 
 

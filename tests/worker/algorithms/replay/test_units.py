@@ -25,7 +25,7 @@ def train(units, *, normalises=True):
     with make_run("Aim", FIRST_STEPS + 64, simulators=16, hyper=hyper, kwargs={"units": list(units)}) as run:
         run.train()
         temperature = run.learners[0].agent._acting.policy.critics.log_temperature.item()
-        return np.append(act_greedily(run, units[0] * PROBES), temperature)
+        return np.append(act_greedily(run, units[0] * PROBES), [temperature])
 
 
 @pytest.mark.parametrize(
