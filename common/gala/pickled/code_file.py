@@ -41,7 +41,7 @@ ENV_CODE_DIRECTORY: Final = "GALA_CODE_DIR"
 _PYTHON: Final = f"Python {sys.version_info.major}.{sys.version_info.minor}"
 _originals: dict[str, object] = {}
 _source_files = weakref.WeakKeyDictionary[CodeType, str]()
-"""Those of the code that this process has pickled. cloudpickle drops them, and `torch.jit.script` needs them."""
+"""Those of the code that this process has pickled. cloudpickle drops them, and `inspect.getsource` needs them."""
 _own_copies = ContextVar[tuple[str, Callable[[bytes, str], dict[str, object]]]]("own_copies")
 
 

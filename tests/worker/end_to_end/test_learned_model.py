@@ -59,7 +59,9 @@ def test_a_killed_ring_resumes_with_its_model_and_its_export_has_only_the_policy
     assert (run.card()["spec"]["algorithm"], compared["verdict"]) == ("GALA-MB", "better")
     assert compared["difference"] > 4  # of at most 8
     assert last["skippedUpdates"] == 0
-    assert last["predictedGain"] == pytest.approx(compared["difference"], rel=0.5)
+    # At this ratio, some updates have no gradient step, and so no prediction.
+    predicted = [each["predictedGain"] for each in run.records(0, "train") if "predictedGain" in each]
+    assert predicted[-1] == pytest.approx(compared["difference"], rel=0.5)
     assert learned_model.plot_errors(stored := read_run(run.directory))
     assert [name for _, name in learned_model.plot_gain(stored).legend] == ["predicted", "real"]
     assert "policy entropy" not in (run.directory / "report.html").read_text()  # it has none, so no empty panel
