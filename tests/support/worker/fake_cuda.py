@@ -18,6 +18,7 @@ import os
 import threading
 import types
 from pathlib import Path
+from types import SimpleNamespace
 
 import torch
 from torch import Tensor
@@ -290,6 +291,7 @@ def _patch_cuda_module():
     cuda.initial_seed = lambda: _state.seed
     cuda.memory_allocated = lambda device=None: _state.allocated
     cuda.is_current_stream_capturing = lambda: False
+    torch.accelerator.current_stream = lambda device=None: SimpleNamespace(is_capturing=lambda: False)
 
 
 def _enter_modes():
