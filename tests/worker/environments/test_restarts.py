@@ -205,3 +205,24 @@ def test_a_fork_server_starts_with_a_long_tmpdir(tmp_path):
         [sys.executable, "-c", program], env=os.environ | {"TMPDIR": str(folder)}, text=True
     )
     assert found == f"forkserver {folder}\n"
+
+
+def test_a_fork_of_a_process_with_a_fork_server_starts_its_own():
+    program = """if True:
+        import multiprocessing, os
+        from gala_worker.environments.creation.registry import prepare_start_method
+        from gala_worker.system.user_code import fork_safety
+        fork_safety.is_fork_safe = lambda: False
+
+        def say(word):
+            context = multiprocessing.get_context(prepare_start_method())
+            context.set_forkserver_preload([])
+            (process := context.Process(target=print, args=(word,))).start()
+            process.join()
+
+        say("parent")
+        if os.fork() == 0:
+            say("fork")
+            os._exit(0)
+        os.wait()"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == ["parent", "fork"]
