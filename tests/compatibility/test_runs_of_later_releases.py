@@ -65,13 +65,13 @@ class Guess(gymnasium.Env):
 """
 
 
-def repeat_notebook(source=NOTEBOOK, class_name="Guess"):
+def repeat_notebook(source=NOTEBOOK, class_name="Guess", **environment):
     """Run the cells that made the run `notebook` under Python 3.11."""
     exec(source, cells := {"__name__": "__main__"})
-    with pytest.raises(UsageError, match="is finished" if class_name == "Guess" else r"environment\.id"):
-        gala.train(
-            name="notebook", environment={"id": cells[class_name], "simulators": 4}, total_steps=200, progress=False
-        )
+    is_same = class_name == "Guess" and not environment
+    environment |= {"id": cells[class_name], "simulators": 4}
+    with pytest.raises(UsageError, match="is finished" if is_same else r"environment\.(id|wrappers)"):
+        gala.train(name="notebook", environment=environment, total_steps=200, progress=False)
 
 
 @pytest.fixture
@@ -108,16 +108,18 @@ def load_checkpoint(run, schema):
     return checkpoint.load_latest(run / "learner-0/checkpoints", schema)
 
 
-def test_code_of_another_python_is_renewed_only_by_its_own_classes_and_kept(tmp_path, monkeypatch):
+def test_code_of_another_python_is_renewed_only_by_its_own_classes_and_kept(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("GALA_CODE_FILE", "")
     run = Path(shutil.copytree(HERE / "runs-a2f1c27c/notebook", "runs/notebook"))
     stored = (run / "code.pkl").read_bytes()
     repeat_notebook(NOTEBOOK.replace("Guess", "Other"), "Other")
+    repeat_notebook(wrappers=[{"id": "FlattenObservation"}])
     with pytest.raises(SimulatorError, match=r"for Python 3\.11.*repeat the run's gala\.train"):
         gala.load(run)
     repeat_notebook()
     assert gala.load(run).predict([0.5, -0.5])[0] in (0, 1)
+    assert "those of the training are in code-3.11.pkl" in capsys.readouterr().err
     assert (run / "code-3.11.pkl").read_bytes() == stored
 
 

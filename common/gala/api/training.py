@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
@@ -110,10 +110,9 @@ def train(
         )
     for warning in list_lost_settings(run.spec, document.files):
         warn(warning)
-    with translate_read_errors(directory.path):
-        code_file.renew(directory.path, document.files)
     code, passed = 0, [FinishedError] if recalled and recalled.has_begun else []  # the job has completed this call
-    with code_file.use_originals(document.objects if debug else {}), suppress(*passed):
+    originals = code_file.use_originals(document.objects if debug else {})
+    with originals, suppress(*passed), _renew_code_if_finished(directory.path, document.files):
         code = local.start(
             run,
             output=Path(output),
@@ -139,3 +138,15 @@ def train(
         raise SystemExit(code)
     signal.raise_signal(received)  # the launcher has only delayed it; by default it ends the program
     raise RunError(f"run {run.metadata.name} was stopped by {received.name}")
+
+
+@contextmanager
+def _renew_code_if_finished(run_dir: Path, files: Mapping[str, bytes]) -> Iterator[None]:
+    """A run that trains on gets the script's code anyway. One with other settings is refused with another error."""
+    try:
+        yield
+    except FinishedError:
+        with translate_read_errors(run_dir):
+            if message := code_file.renew(run_dir, files):
+                warn(message)
+        raise

@@ -67,16 +67,15 @@ def list_groups(content: bytes) -> list[bytes]:
     return [group for _, group in pickle.loads(content.partition(b"\n")[2])]
 
 
-def renew(run_dir: Path, files: Mapping[str, bytes]) -> None:
-    """Replace a run's file of another Python by a script's new one with the same names. The former stays beside it."""
-    if FILE not in files or not os.path.isfile(file := run_dir / FILE):  # noqa: PTH113 - never raises
-        return
-    header, _, content = _read(file).partition(b"\n")
-    if (old := re.fullmatch(rf"{FORMAT} (Python ([\d.]+))".encode(), header)) and old[1] != _PYTHON.encode():
-        both = (pickle.loads(each) for each in (content, files[FILE].partition(b"\n")[2]))
-        if operator.eq(*({name for held, _ in groups for name in held} for groups in both)):
-            atomic.replace(file.with_stem(f"code-{old[2].decode()}"), header + b"\n" + content, private=True)
-            atomic.replace(file, files[FILE], private=True)
+def renew(run_dir: Path, files: Mapping[str, bytes]) -> str:
+    """Replace a finished run's file of another Python by the script's, and return a message; else return ""."""
+    stored = _read(file) if FILE in files and os.path.isfile(file := run_dir / FILE) else b""  # noqa: PTH113 - never raises
+    found = re.match(rf"{FORMAT} Python ([\d.]+)\n".encode(), stored)
+    if found is None or f"Python {found[1].decode()}" == _PYTHON:
+        return ""
+    atomic.replace(kept := file.with_stem(f"code-{found[1].decode()}"), stored, private=True)
+    atomic.replace(file, files[FILE], private=True)
+    return f"{file} now holds this script's classes, for {_PYTHON}; those of the training are in {kept.name}"
 
 
 def is_needed(document: Mapping[str, Any]) -> bool:

@@ -84,7 +84,8 @@ class _Loader(yaml.SafeLoader):
     def scan_plain(self) -> yaml.ScalarToken:
         """Refuse a no-break space as indentation. YAML reads it as a letter, which would give unknown fields."""
         token: yaml.ScalarToken = super().scan_plain()
-        assert token.start_mark is not None and token.end_mark is not None  # noqa: PT018
+        assert token.start_mark is not None
+        assert token.end_mark is not None
         start = token.start_mark.index
         if found := _MISPLACED_SPACE.search(self.buffer[start : token.end_mark.index]):
             before = self.buffer[: start + found.start()]
