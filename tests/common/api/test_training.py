@@ -6,6 +6,7 @@ import sys
 
 import pytest
 from jupyter_client.manager import start_new_kernel
+from rich.text import Text
 
 import gala
 
@@ -83,6 +84,10 @@ def test_a_notebook_trains_its_own_class_is_interrupted_and_resumes(execute, tmp
     run = gala.TrainingRun(tmp_path / "runs/echo")
     assert (run.state, run.score, run.evaluations[-1]["meanReturn"]) == ("finished", 2.0, 2.0)
     assert run.metrics[-1]["globalSteps"] == run.steps >= total
+    # The table that stays has the learner's last figures, although its training may have fitted between two polls.
+    table = " ".join(Text.from_ansi(last["text/plain"]).plain.split())
+    assert f"0 finished {run.steps:,} - 2.00 " in table
+    assert table.endswith("; succeeded")
 
 
 @pytest.mark.smoke
