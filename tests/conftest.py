@@ -37,6 +37,8 @@ os.environ |= s3_server.NO_METADATA | {"AWS_ENDPOINT_URL": "http://127.0.0.1:1"}
 os.environ |= dict.fromkeys(("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"), "/nonexistent")
 # Nor may a library report its use, as ONNX Runtime does by default.
 os.environ |= {"ORT_DISABLE_TELEMETRY": "1", "HF_HUB_DISABLE_TELEMETRY": "1"}
+# The hub's HTTP client fails at once with a timeout above 24 days, and a learner would then wait for its tokeniser.
+os.environ["HF_HUB_ETAG_TIMEOUT"] = str(min(int(os.environ.get("HF_HUB_ETAG_TIMEOUT", "10")), 10**6))
 # The trackers' clients get none of the developer's accounts, report nothing, and fetch nothing from their makers or
 # from a metadata address.
 for name in [name for name in os.environ if name.startswith(("MLFLOW_", "_MLFLOW_", "DATABRICKS_", "WANDB_"))]:

@@ -57,6 +57,8 @@ def test_a_run_resumes_after_the_warning_and_a_requeue_on_other_nodes_and_outliv
     assert slurm.hosts.kill("node2") > 3
     run.wait_for("training", "training", "lost")
     eventually(lambda: "down" in slurm.run("sinfo --noheader --nodes=node2 --format=%T"), PATIENCE_SECONDS, pause=1.0)
+    # Until the ring has closed, learner 0 gets no message, and the final model would leave it out as outdated.
+    eventually(lambda: run.wait_for("training", "training", "lost").learners[1].out_peers == [0], PATIENCE_SECONDS)
     run.finish()
     assert slurm.wait_for_end(1) == "COMPLETED"
     assert run.read_card()["averaged"] == [0, 1]

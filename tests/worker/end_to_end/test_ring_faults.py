@@ -130,7 +130,7 @@ def test_a_learner_that_starts_from_the_seed_takes_the_rings_state_and_sets_nobo
         shutil.rmtree(ring.directory / "learner-2" / "checkpoints", ignore_errors=True)
         ring.until(lambda: len(ring.events(2, "started")) > starts, "it has started without its neighbours")
         assert ring.events(2, "joined", "resumed", "seeded")[-1]["event"] == "seeded"
-        caught_up, thawed_at = len(ring.events(2, "caught-up")), ring.records(3, "train")[-1]["updates"]
+        caught_up, thawed_at = len(ring.events(2, "caught-up")), ring.records(3, "train")[-1]["steps"]
     finally:
         for pid in pids:
             os.kill(pid, signal.SIGCONT)
@@ -144,7 +144,7 @@ def test_a_learner_that_starts_from_the_seed_takes_the_rings_state_and_sets_nobo
     ring.until(has_trained_on, "it has caught up")
     event = ring.events(2, "caught-up")[caught_up]
     assert event["fromSteps"] < steps_then / 2 < event["toSteps"]
-    ring.until(lambda: has_trained_on() and ring.status(3).get("updates", 0) > thawed_at + 500, "the ring trains on")
+    ring.until(lambda: has_trained_on() and ring.status(3).get("steps", 0) > thawed_at + 10_000, "the ring trains on")
     assert lowest > 14  # 8 is what a policy at the start gets
     ring.until(lambda: (ring.status(2).get("meanReturn") or 0) > 15, "it plays like the others")
 
