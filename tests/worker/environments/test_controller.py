@@ -8,6 +8,7 @@ from gymnasium import spaces
 
 from controlled_plants import OnlyOven, Oven, Schedule
 from gala.errors import SimulatorError
+from gala.pickled import code_file
 from gala.spec import Controller, Environment, RunSpec
 from gala_worker.environments import make_simulators
 from gala_worker.environments.check import check_run
@@ -52,6 +53,27 @@ def test_a_controller_that_plays_earns_its_own_score(controller, correction):
     rewards = let_controller_play(describe(controller, correction=correction), 30)
     assert len(list_powers()) == 24
     assert np.abs(rewards).max() < 1e-5
+
+
+def test_annotations_may_name_types_that_only_a_type_checker_imports(tmp_path, monkeypatch):
+    source = """
+import dataclasses
+UNUSED = "private"
+@dataclasses.dataclass
+class Constant:
+    table: NDArray = None
+    def reset(self, *, seed: NDArray = None): pass
+    def __call__(self, observation: NDArray) -> NDArray: return [500]
+"""
+    (tmp_path / "annotated.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+    exec(source, script := {"__name__": "__main__"})
+    (file := tmp_path / code_file.FILE).write_bytes(code_file.pack([{"Constant": script["Constant"]}]))
+    assert b"private" not in file.read_bytes()
+    monkeypatch.setenv(code_file.ENV_CODE_FILE, str(file))
+    for module in ("annotated", code_file.MODULE):
+        let_controller_play(Environment(id="controlled_plants:Oven", controller=Controller(id=f"{module}:Constant")), 1)
+    assert list_powers() == [500, 500]
 
 
 def test_a_controller_that_is_only_compared_changes_no_call_of_the_training():

@@ -1,10 +1,9 @@
 """Resolution of `spec.environment.id` and of wrapper names."""
 
-from __future__ import annotations
-
 import difflib
 import inspect
 import sys
+from annotationlib import Format
 from collections.abc import Callable
 from types import ModuleType
 from typing import Any, Final
@@ -61,21 +60,23 @@ def find_wrapper(field: str, name: str) -> Callable[..., Any]:
     return wrapper
 
 
+def read_signature(function: Callable[..., Any]) -> inspect.Signature | None:
+    """Return None if there is none, as for compiled code. Annotations may name what only a type checker imports."""
+    try:
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    except TypeError, ValueError:
+        return None
+
+
 def accepts_keyword(function: Callable[..., Any], keyword: str) -> bool:
     """Return whether a call may pass the keyword. It may if the signature cannot be inspected."""
-    try:
-        parameters = inspect.signature(function).parameters
-    except TypeError, ValueError:
-        return True
-    return keyword in parameters or any(each.kind is each.VAR_KEYWORD for each in parameters.values())
+    found = read_signature(function)
+    return not found or any(name == keyword or it.kind is it.VAR_KEYWORD for name, it in found.parameters.items())
 
 
 def list_parameters(function: Callable[..., Any]) -> list[str]:
     """Return the names in a signature; none if it cannot be inspected."""
-    try:
-        return list(inspect.signature(function).parameters)
-    except TypeError, ValueError:
-        return []
+    return list(found.parameters) if (found := read_signature(function)) else []
 
 
 def load_creator(entry_point: Any) -> Any:

@@ -15,7 +15,7 @@ from gymnasium import spaces
 from gala.errors import SimulatorError
 from gala.spec import Controller
 from gala_worker.environments.attributes import read_attribute
-from gala_worker.environments.creation.lookup import list_parameters
+from gala_worker.environments.creation.lookup import list_parameters, read_signature
 from gala_worker.environments.spaces.actions import adapt_actions
 from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker, sample_legal_actions
 from gala_worker.environments.spaces.observations import abbreviate_space
@@ -53,9 +53,8 @@ class DeclaredController:
         self.has_state = self._is_factory or not inspect.isroutine(inner) or inspect.ismethod(inner)
         """Whether it may keep a state: all but a plain function may."""
         try:
-            inspect.signature(self._target).bind(*[None] * (self._is_env_first + (not self._is_factory)), **options)
-        except ValueError:  # compiled code may have no signature
-            pass
+            if signature := read_signature(self._target):
+                signature.bind(*[None] * (self._is_env_first + (not self._is_factory)), **options)
         except TypeError as error:
             raise SimulatorError(
                 f"{FIELD}.kwargs: {self.id} cannot be called with {self._kwargs}: {error}; a function takes the "
@@ -98,10 +97,7 @@ def _find_reset(made: Any) -> Any:
 
 def _list_required(function: Any, given: Mapping[str, Any]) -> list[str]:
     """Return the positional parameters that have no default and are not `given`."""
-    try:
-        parameters = inspect.signature(function).parameters.values()
-    except TypeError, ValueError:  # compiled code may have no signature
-        return []
+    parameters = found.parameters.values() if (found := read_signature(function)) else ()
     return [
         each.name
         for each in parameters
@@ -123,6 +119,10 @@ class RunningController:
         """Those that it has begun."""
         self.unclipped: list[tuple[Any, spaces.Box]] = []
         """The parts of the latest action that belong to a Box, as the user's code gave them."""
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        renamed = {"_declared": "declared", "_space": "space", "_env": "env"}  # in a model that 0.8.0 pickled
+        vars(self).update({renamed.get(name, name): value for name, value in state.items()})
 
     def reset(self, seed: int | None = None) -> None:
         """Begin an episode. `seed` is the simulator's, from which the random actions follow."""
