@@ -18,6 +18,7 @@ from gala import report
 from gala.errors import CheckpointError, SimulatorError, UsageError
 from gala.formats.conventions import UNWRAPPED
 from gala.formats.run_events import read_events
+from gala.pickled import code_file
 from gala.plan import RunPlan
 from gala.report.read import read_run
 from gala.run_folder.logs import read_crashes
@@ -65,13 +66,15 @@ class Guess(gymnasium.Env):
 """
 
 
-def repeat_notebook(source=NOTEBOOK, class_name="Guess", **environment):
-    """Run the cells that made the run `notebook` under Python 3.11."""
+def define(source, name="Guess"):
     exec(source, cells := {"__name__": "__main__"})
-    is_same = class_name == "Guess" and not environment
-    environment |= {"id": cells[class_name], "simulators": 4}
-    with pytest.raises(UsageError, match="is finished" if is_same else r"environment\.(id|wrappers)"):
-        gala.train(name="notebook", environment=environment, total_steps=200, progress=False)
+    return cells[name]
+
+
+def repeat_notebook(simulator, **environment):
+    """Run the cell that made the run `notebook` under Python 3.11."""
+    environment |= {"id": simulator, "simulators": 4}
+    return gala.train(name="notebook", environment=environment, total_steps=200, progress=False)
 
 
 @pytest.fixture
@@ -86,8 +89,8 @@ def run(release, name, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.setenv("GALA_CODE_FILE", "")  # opening a run with code.pkl sets it
     copy = Path(shutil.copytree(stored / name, tmp_path / ("storage" if name == "stored" else "runs") / name))
-    if name == "notebook":
-        repeat_notebook()
+    if name == "notebook":  # the result of its renewal
+        (copy / code_file.FILE).write_bytes(code_file.pack([{"Guess": define(NOTEBOOK)}]))
     yield copy
     for module in modules:
         sys.modules.pop(module, None)
@@ -108,19 +111,28 @@ def load_checkpoint(run, schema):
     return checkpoint.load_latest(run / "learner-0/checkpoints", schema)
 
 
+@pytest.mark.processes
 def test_code_of_another_python_is_renewed_only_by_its_own_classes_and_kept(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("GALA_CODE_FILE", "")
     run = Path(shutil.copytree(HERE / "runs-a2f1c27c/notebook", "runs/notebook"))
-    stored = (run / "code.pkl").read_bytes()
-    repeat_notebook(NOTEBOOK.replace("Guess", "Other"), "Other")
-    repeat_notebook(wrappers=[{"id": "FlattenObservation"}])
+    stored, card = (run / "code.pkl").read_bytes(), (run / "final/card.json").read_bytes()
+    with pytest.raises(UsageError, match=r"environment\.id"):
+        repeat_notebook(define(NOTEBOOK.replace("Guess", "Other"), "Other"))
+    with pytest.raises(UsageError, match=r"environment\.wrappers"):
+        repeat_notebook(define(NOTEBOOK), wrappers=[{"id": "FlattenObservation"}])
+    with pytest.raises(UsageError, match=r"scores -2\.95242 .* scored 2\.9524.* rename code-3\.\d+\.pkl to code\.pkl"):
+        repeat_notebook(define(NOTEBOOK.replace("reward = float", "reward = -float")))
     with pytest.raises(SimulatorError, match=r"for Python 3\.11.*repeat the run's gala\.train"):
         gala.load(run)
-    repeat_notebook()
+
+    assert repeat_notebook(define(NOTEBOOK)).score == pytest.approx(2.95242)
     assert gala.load(run).predict([0.5, -0.5])[0] in (0, 1)
-    assert "those of the training are in code-3.11.pkl" in capsys.readouterr().err
-    assert (run / "code-3.11.pkl").read_bytes() == stored
+    assert "the former file is code-3.11.pkl" in capsys.readouterr().err
+    assert {file.name: file.read_bytes() for file in run.glob("code-*")} == {"code-3.11.pkl": stored}
+    assert (run / "final/card.json").read_bytes() == card
+    with pytest.raises(UsageError, match="is finished"):
+        repeat_notebook(define(NOTEBOOK))
 
 
 @each_run
@@ -294,6 +306,19 @@ def test_a_whole_pickled_model_acts_like_the_stored_one(release, run):
     found, expected = ([int(model.predict(each)[0]) for each in observations] for model in (pickled, stored))
     assert found == expected
     torch.testing.assert_close(pickled.policy.state_dict(), stored.policy.state_dict())
+
+
+@pytest.mark.parametrize(("release", "name"), [("04fa3e3d", "unnamed")])
+@pytest.mark.usefixtures("run")
+def test_a_pickled_correction_that_has_played_gives_its_releases_actions_and_can_be_pickled_again(release):
+    from tracker import Tracker
+
+    model, env = pickle.loads((HERE / f"runs-{release}/corrected.pkl").read_bytes()), Tracker()
+    (observation, _), state = env.reset(seed=1), None
+    for expected in (2.0, 0.683074, 0.151311, 0.063895, 0.025718):
+        action, state = model.predict(observation, state)
+        assert action == pytest.approx([expected], abs=1e-5)
+        model, (observation, *_) = pickle.loads(pickle.dumps(model)), env.step(action)
 
 
 @pytest.mark.parametrize(("release", "name"), [("8664c22d", "encoder")])

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
@@ -17,6 +17,7 @@ from gala import local, names, spec
 from gala.api.documents import Document, build_document
 from gala.api.loading import build_import_environment
 from gala.api.progress_callback import prepare_callback, warn
+from gala.api.renewal import renew_code
 from gala.api.runs import TrainingRun
 from gala.api.script_settings import list_lost_settings
 from gala.display.console import create_console, print_line
@@ -110,23 +111,28 @@ def train(
         )
     for warning in list_lost_settings(run.spec, document.files):
         warn(warning)
-    code, passed = 0, [FinishedError] if recalled and recalled.has_begun else []  # the job has completed this call
-    originals = code_file.use_originals(document.objects if debug else {})
-    with originals, suppress(*passed), _renew_code_if_finished(directory.path, document.files):
-        code = local.start(
-            run,
-            output=Path(output),
-            force=force,
-            asked=document.asked,
-            console=console,
-            generated_name=generated_name,
-            environment=build_import_environment(),
-            files=document.files,
-            on_progress=None if watch is None else lambda _: watch(TrainingRun(directory.path)),
-            next_steps=False,
-            debug=debug,
-            relative_to=Path(source) if isinstance(source, str | os.PathLike) else None,
-        )
+    try:
+        with code_file.use_originals(document.objects if debug else {}):
+            code = local.start(
+                run,
+                output=Path(output),
+                force=force,
+                asked=document.asked,
+                console=console,
+                generated_name=generated_name,
+                environment=build_import_environment(),
+                files=document.files,
+                on_progress=None if watch is None else lambda _: watch(TrainingRun(directory.path)),
+                next_steps=False,
+                debug=debug,
+                relative_to=Path(source) if isinstance(source, str | os.PathLike) else None,
+            )
+    except FinishedError:  # so its settings are the script's; a run that trains on gets the script's code anyway
+        with translate_read_errors(directory.path):
+            is_renewed = renew_code(TrainingRun(directory.path), document.files)
+        if not is_renewed and not (recalled and recalled.has_begun):  # a requeued job has completed this call
+            raise
+        code = 0
     if code == 0:
         return TrainingRun(directory.path)
     received = signal.Signals(code - 128)
@@ -138,15 +144,3 @@ def train(
         raise SystemExit(code)
     signal.raise_signal(received)  # the launcher has only delayed it; by default it ends the program
     raise RunError(f"run {run.metadata.name} was stopped by {received.name}")
-
-
-@contextmanager
-def _renew_code_if_finished(run_dir: Path, files: Mapping[str, bytes]) -> Iterator[None]:
-    """A run that trains on gets the script's code anyway. One with other settings is refused with another error."""
-    try:
-        yield
-    except FinishedError:
-        with translate_read_errors(run_dir):
-            if message := code_file.renew(run_dir, files):
-                warn(message)
-        raise

@@ -19,6 +19,7 @@ import re
 import sys
 import uuid
 import weakref
+from annotationlib import Format, ForwardRef, get_annotations
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from pathlib import Path
@@ -28,7 +29,6 @@ from typing import Any, Final
 from gala import names
 from gala.errors import SimulatorError, describe_exception
 from gala.pickled._originals import ORIGINALS, Copy, PinnedGlobals, share
-from gala.support import atomic
 from gala.support.safe_json import at
 
 FILE: Final = "code.pkl"
@@ -67,15 +67,10 @@ def list_groups(content: bytes) -> list[bytes]:
     return [group for _, group in pickle.loads(content.partition(b"\n")[2])]
 
 
-def renew(run_dir: Path, files: Mapping[str, bytes]) -> str:
-    """Replace a finished run's file of another Python by the script's, and return a message; else return ""."""
-    stored = _read(file) if FILE in files and os.path.isfile(file := run_dir / FILE) else b""  # noqa: PTH113 - never raises
-    found = re.match(rf"{FORMAT} Python ([\d.]+)\n".encode(), stored)
-    if found is None or f"Python {found[1].decode()}" == _PYTHON:
-        return ""
-    atomic.replace(kept := file.with_stem(f"code-{found[1].decode()}"), stored, private=True)
-    atomic.replace(file, files[FILE], private=True)
-    return f"{file} now holds this script's classes, for {_PYTHON}; those of the training are in {kept.name}"
+def read_python(content: bytes) -> str:
+    """Return the version of Python that a file's content is for, such as `3.14`; "" if it has no such header."""
+    found = re.match(rf"{FORMAT} Python ([\d.]+)\n".encode(), content)
+    return found[1].decode() if found else ""
 
 
 def is_needed(document: Mapping[str, Any]) -> bool:
@@ -89,7 +84,7 @@ def read_beside(document: Mapping[str, Any], source: Path) -> dict[str, bytes]:
     Raises: SimulatorError if one is unreadable.
     """
     file = source.parent / FILE
-    is_in_bundle = at(document, "spec", "code", "bundle") is not None and not os.path.isfile(file)  # noqa: PTH113 - never raises
+    is_in_bundle = at(document, "spec", "code", "bundle") is not None and not file.is_file()
     return {FILE: _read(file)} if is_needed(document) and not is_in_bundle else {}
 
 
@@ -100,7 +95,7 @@ def select(run_dir: Path, spec: Mapping[str, Any]) -> None:
     """
     if is_needed({**spec, "callbacks": None}):  # they run only in the learners
         file = (run_dir / FILE).absolute()
-        if not os.path.isfile(file):  # noqa: PTH113 - pathlib raises for some unreadable paths
+        if not file.is_file():
             if (run_dir / names.CODE_DIRECTORY).is_dir():  # a submitted run has it in its bundle
                 os.environ.pop(ENV_CODE_FILE, None)
                 return
@@ -184,7 +179,13 @@ def _dump(target: object, data: type | tuple[()], pinned: PinnedGlobals | None) 
                 _source_files[each] = each.co_filename
             if isinstance(each, enum.Enum) and each._name_ in type(each).__members__:
                 return operator.getitem, (type(each), each._name_)  # the copy of its value may not equal that value
-            reduced = super().reducer_override(each)
+            if isinstance(each, ForwardRef):  # as the type of a dataclass's field, it holds all of the script's globals
+                return ForwardRef, (each.__forward_arg__,)
+            try:
+                reduced = super().reducer_override(each)
+            except NameError:  # cloudpickle evaluates annotations, which may name what only a type checker imports
+                each.__annotations__ = get_annotations(each, format=Format.STRING)
+                reduced = super().reducer_override(each)
             if pinned and isinstance(each, FunctionType) and reduced is not NotImplemented:
                 reduced[2][1]["__globals__"].update(pinned.select(each))
             return reduced

@@ -10,15 +10,17 @@ import numpy as np
 from gymnasium.vector import SyncVectorEnv, VectorEnv
 
 from gala.errors import UsageError
+from gala.pickled import code_file
 from gala.spec import Controller
 from gala_worker.environments.creation.control.controller import DeclaredController, RunningController
 from gala_worker.environments.creation.control.correction import Correction, restore_spaces
 from gala_worker.environments.spaces.adapters import to_batch
 from gala_worker.environments.spaces.tensors import select_action
 from gala_worker.inference.errors import PredictionInputError
+from gala_worker.inference.pickling import PickledWithCode
 
 
-class CorrectedPredictor:
+class CorrectedPredictor(PickledWithCode):
     """A controller for each row of a batch, and the policy that corrects them. Implements `gala.Model`."""
 
     is_controller = False
@@ -27,7 +29,7 @@ class CorrectedPredictor:
     def __init__(self, predictor: Any, declared: Controller, env: Any, *, is_controller: bool = False) -> None:
         """`predictor` has the spaces of a `Correction`. `env` is the caller's environment, or None."""
         self.predictor, self._declared = predictor, DeclaredController(declared)
-        self.is_controller = is_controller
+        self.is_controller, self._has_copied_code = is_controller, code_file.is_needed(declared.model_dump(mode="json"))
         self.observation_space, self.action_space = restore_spaces(predictor.observation_space)
         self._correction = Correction(self.observation_space, self.action_space, declared.reach)
         inner = getattr(env, "unwrapped", None)
@@ -70,9 +72,8 @@ class CorrectedPredictor:
             action_masks=action_masks,
         )
         actions = self._correction.apply(actions, corrections)
-        return actions[0] if num is None else actions, np.zeros(
-            (len(actions), 0), np.float32
-        ) if state is None else state
+        state = np.zeros((len(actions), 0), np.float32) if state is None else state
+        return actions[0] if num is None else actions, state
 
     def _begin_episodes(self, starts: Any, *, is_unmarked: bool) -> None:
         """Reset the controllers of the rows `starts` [B]. `is_unmarked`: the caller gave no state and no flags."""
@@ -91,9 +92,7 @@ class CorrectedPredictor:
         self._was_unmarked = is_unmarked
         if len(self._controllers) != num:
             envs = self._envs if declared.reads_simulator else [None] * num
-            self._controllers, starts = (
-                [RunningController(declared, self.action_space, it) for it in envs],
-                [True] * num,
-            )
+            self._controllers = [RunningController(declared, self.action_space, it) for it in envs]
+            starts = [True] * num
         for row in np.flatnonzero(starts).tolist():
             self._controllers[row].reset()

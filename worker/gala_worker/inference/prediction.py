@@ -6,7 +6,6 @@ import contextlib
 import functools
 import operator
 import os
-import sys
 import warnings
 from collections.abc import Mapping
 from contextlib import suppress
@@ -26,7 +25,7 @@ from gala.code import activation
 from gala.errors import CheckpointError, SpecError, UsageError, translate_read_errors
 from gala.formats.conventions import unwraps
 from gala.pickled import code_file
-from gala.pickled._originals import keeps_copies, wrap_functions
+from gala.pickled._originals import wrap_functions
 from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala.support import safe_json
@@ -43,6 +42,7 @@ from gala_worker.evaluation.evaluators import CPU, Evaluator
 from gala_worker.evaluation.spaces_probe import EnvironmentSpaces, get_spaces, read_spaces
 from gala_worker.inference.corrected import CorrectedPredictor
 from gala_worker.inference.errors import PredictionInputError as PredictionInputError
+from gala_worker.inference.pickling import PickledWithCode
 from gala_worker.model import actor
 from gala_worker.model.flat import FlatState, ModelDescription
 from gala_worker.model.guard import UNRECORDED, find_missing
@@ -53,25 +53,7 @@ from gala_worker.text import NoSuchText, Tokenize
 from gala_worker.trainer import Task, make_trainer
 
 
-class _PickledWithCode:
-    """A model whose pickle holds its copies of a script's classes. By name it would follow the script's variables."""
-
-    _has_copied_code = False
-
-    def __reduce_ex__(self, protocol: Any) -> Any:
-        if self._has_copied_code and not keeps_copies(sys._getframe(1)):
-            return code_file.reduce_with_code(self, Tensor)
-        return super().__reduce_ex__(protocol)
-
-    def __setstate__(self, state: dict[str, Any]) -> None:
-        if pinned := state.pop("_globals", None):  # 0.6.0 stored the script's classes, and the values that they need
-            restore, arguments = code_file.reduce_with_code(state, Tensor, pinned)
-            state = restore(*arguments) | {"_has_copied_code": True}
-            wrap_functions((state["policy"] if "policy" in state else state["trainer"].model).modules())
-        vars(self).update(state)
-
-
-class Predictor(_PickledWithCode):
+class Predictor(PickledWithCode):
     """A policy on the CPU. Implements `gala.Model`."""
 
     def __init__(self, spec: RunSpec, spaces: EnvironmentSpaces, trained: ModelDescription | None = None) -> None:
@@ -165,7 +147,7 @@ class Predictor(_PickledWithCode):
         return "; reset() returns (observation, info): pass only the observation" if is_pair else ""
 
 
-class TrainerPredictor(_PickledWithCode):
+class TrainerPredictor(PickledWithCode):
     """A custom trainer that has the method `act`, on the CPU. Implements `gala.Model`."""
 
     def __init__(self, spec: RunSpec, env: Any) -> None:
@@ -290,10 +272,10 @@ def _load(path: Path, env: Any, *, best: bool, trained: bool, environment: Mappi
     if spec.environment.corrected and "rank" in record:  # a learner's own
         record = correction_record.complete_record(record, found.parent.parent.parent)
     # The run's folder is at most three levels up: learner-0/final/model.safetensors.
-    folder = next((each for each in found.parents[:3] if os.path.isfile(each / code_file.FILE)), found.parent)  # noqa: PTH113
+    folder = next((each for each in found.parents[:3] if (each / code_file.FILE).is_file()), found.parent)
     needed = spec if env is None or spec.trainer or spec.environment.corrected else spec.policy
     code_file.select(folder, needed.model_dump(mode="json"))
-    with_code = next((each for each in found.parents[:3] if os.path.isdir(each / names.CODE_DIRECTORY)), None)  # noqa: PTH112
+    with_code = next((each for each in found.parents[:3] if (each / names.CODE_DIRECTORY).is_dir()), None)
     if with_code is not None:  # a model file that was copied alone uses the modules that can be imported
         activation.select(with_code, spec)
     predictor: Predictor | TrainerPredictor

@@ -86,8 +86,11 @@ class SpaceAdapter:
         """The policy's observation space; see `Simulators.observation_space`."""
         self.action_space, self._act = adapt_actions(environment_id, action_space)
 
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"_observe": None, "_act": None}  # `pickle` cannot store such functions
+
     def __setstate__(self, state: dict[str, Any]) -> None:
-        """Create the converters anew. Pickled ones are bytecode, which crashes another version of Python."""
+        """Create the converters anew. Those of cloudpickle are bytecode, which crashes another version of Python."""
         if layouts := (options := state["_options"]).pop("layouts", None):  # up to 0.8.0
             options["order"] = tuple(tuple(str(each.get("key")) for each in layout or ()) for layout in layouts)
         made = SpaceAdapter(state["environment_observation_space"], state["environment_action_space"], **options)
