@@ -45,6 +45,13 @@ def test_the_exit_keeps_its_code_its_last_line_and_the_files_whatever_the_handle
 
 
 @pytest.mark.slow
+def test_a_lock_of_the_users_code_is_not_reported_as_leaked(tmp_path):
+    (tmp_path / "mine.py").write_text("import multiprocessing\nLOCK = multiprocessing.RLock()")
+    done = subprocess.run([sys.executable, "-c", HOST], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (7, "the error\n")
+
+
+@pytest.mark.slow
 def test_a_simulators_process_flushes_the_modules_files_and_repeats_nothing_of_its_parent(tmp_path):
     (tmp_path / "mine.py").write_text(f"{MINE}atexit.register(FILE.write, ', exit')")
     fork = """import mine, os

@@ -5,7 +5,7 @@ from __future__ import annotations
 import atexit
 import gc
 import logging
-import multiprocessing
+import multiprocessing.util
 import os
 import signal
 import sys
@@ -82,6 +82,9 @@ def _exit(code: int, last_line: str) -> NoReturn:
     try:
         for child in multiprocessing.active_children():
             child.kill()
+        for finalizer in list(vars(multiprocessing.util)["_finalizer_registry"].values()):
+            if getattr(finalizer._callback, "__qualname__", "") == "SemLock._cleanup":  # the others may wait for ever
+                finalizer()  # or Python reports a lock, such as tqdm's, as leaked
         sys.stdout.flush()
         sys.stderr.write(last_line and f"{last_line}\n")
         sys.stderr.flush()
