@@ -1,6 +1,8 @@
 """The README is short and its example beats a well-tuned controller; its first chart shows the present race."""
 
 import itertools
+import json
+import pickle
 import re
 import runpy
 from pathlib import Path
@@ -25,7 +27,9 @@ def test_the_readmes_example_learns(tmp_path, monkeypatch):
     exec(EXAMPLE, names := {"__name__": "__main__"})
     controller = names["run"].controller
     assert controller["verdict"] == "better"
-    assert names["run"].score / controller["meanReturn"] < 0.65  # about half the drift
+    assert names["run"].score / controller["meanReturn"] < 0.35  # about a quarter of the drift
+    assert json.loads((names["run"].path / "final/card.json").read_text())["notices"] == []
+    assert pickle.loads(pickle.dumps(model := names["run"].model)).predict([1, 0, 0])[0] == model.predict([1, 0, 0])[0]
 
 
 def test_no_other_gains_are_much_better_than_those_of_the_examples_controller():

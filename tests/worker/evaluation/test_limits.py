@@ -7,6 +7,7 @@ import torch
 
 from ended_run import Run
 from gala.api.runs import TrainingRun
+from gala.formats import comparison
 from gala.plan import plan
 from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory
@@ -71,6 +72,17 @@ def test_a_value_that_is_no_number_leaves_the_comparison_incomplete(tmp_path):
     card, error = finish(tmp_path, describe(environment, limits=LIMITS, failIfWorse=True, kwargs={"value": "nan"}))
     assert (card["controller"]["verdict"], card["limits"][0]["model"]["unmeasured"]) == ("incomplete", 10)
     assert "incomplete: info has no finite number for level in 10 of the model's episodes" in error
+
+
+def test_episodes_that_never_end_leave_it_incomplete_and_the_controller_in_place(tmp_path):
+    controller = {"id": "judged_plants:follow", "correction": True}
+    described = describe({"id": "judged_plants:Room", "kwargs": {"steps": -1}, "controller": controller})
+    (metrics := tmp_path / "learner-0/metrics.jsonl").parent.mkdir()
+    metrics.write_text(json.dumps({"kind": "train", "steps": 100, "episodes": 0}) + "\n")
+    found = finish(tmp_path, described)[0]["controller"]
+    assert (found["verdict"], found[comparison.DELIVERED]) == ("incomplete", True)
+    assert "max_episode_steps" in comparison.describe(found)
+    assert "evaluation.episodes" not in comparison.describe(found)
 
 
 def test_a_model_that_loses_every_episode_is_worse_also_with_a_storm(tmp_path):

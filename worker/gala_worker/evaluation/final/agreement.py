@@ -15,6 +15,7 @@ from typing import Any, Final
 import numpy as np
 
 from gala import names
+from gala.algorithms import ALGORITHMS
 from gala.formats.notices import Kind, Notice
 from gala.plan import RunPlan
 from gala.run_folder.rundir import read_last_train_record
@@ -48,6 +49,8 @@ def check_final_score(
     """Return a notice if the final model's sampled `result` disagrees with the training. `averaged` are its ranks."""
     spec = plan.spec
     if result is None or result.cut_episodes or spec.evaluation_environment.kwargs != spec.environment.kwargs:
+        return []
+    if ALGORITHMS[spec.algorithm].learns_model and spec.environment.corrected:  # each round draws another noise level
         return []
     ranks = [rank for rank in plan.ranks if rank in averaged or rank not in plan.stateful_ranks]
     records = [read_last_train_record(run_dir / names.learner_directory(rank) / names.METRICS_FILE) for rank in ranks]

@@ -9,7 +9,7 @@ from gala.formats import comparison, limits
 from gala.spec import RunSpec
 from gala_worker.evaluation.final import verdict
 from gala_worker.evaluation.final.pairing import count_different_starts
-from gala_worker.evaluation.results.result import EvaluationResult
+from gala_worker.evaluation.results.result import ENDLESS_REMEDY, EvaluationResult
 
 
 def compare(
@@ -38,6 +38,8 @@ def compare(
                 error = error or f"{len(failed):,} of the {name}'s episodes failed, the first with {failed[0].error}"
         if len(finite) < len(pairs):
             error = error or f"the return is not finite in {len(pairs) - len(finite):,} of {len(pairs):,} episodes"
+        if model.cut_episodes and len(pairs) < comparison.MIN_EPISODES:  # the match has ended with the first
+            error = error or f"an episode has not ended in {max(model.episode_steps):,} steps; {ENDLESS_REMEDY}"
         if unpaired := len(own.keys() ^ other.keys()):
             error = error or f"only one of the two has played {unpaired:,} of the episodes"
     return keys | {comparison.KEY: found | verdict.judge(finite, rows, error)}
