@@ -285,7 +285,7 @@ def _parse_folder(run: str) -> Path | None:
     """
     if not ("/" in run or os.sep in run or run in (os.curdir, os.pardir)):
         return None
-    if not os.path.isdir(run):  # noqa: PTH112 pathlib raises for some unreadable paths
+    if not Path(run).is_dir():
         raise UsageError(f"there is no folder {run}")
     return Path(run)
 

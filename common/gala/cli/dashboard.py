@@ -46,7 +46,7 @@ def dashboard(
     if no_cluster and names_cluster:
         raise UsageError("--no-cluster takes no --namespace, --context or --kubeconfig")
     for folder in folders or ():
-        if not os.path.isdir(folder):  # noqa: PTH112 pathlib raises for some unreadable paths
+        if not folder.is_dir():
             raise UsageError(f"there is no folder {folder}; give a run's folder, or one that contains runs")
     sources: dict[str, RunSource] = {"local": FolderSource(folders or [DEFAULT_OUTPUT])}
     note = ""

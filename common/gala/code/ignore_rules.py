@@ -7,7 +7,6 @@ in it, so that `!data` in a nested file would ship a `data/key.log` that git ign
 from __future__ import annotations
 
 import fnmatch
-import os
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -70,7 +69,7 @@ class Scope:
 
         Raises: OSError.
         """
-        top = next((each for each in (root, *root.parents) if os.path.exists(each / ".git")), root)  # noqa: PTH110 - never raises
+        top = next((each for each in (root, *root.parents) if (each / ".git").exists()), root)
         scope = cls()
         for each in reversed((folder, *folder.parents)):
             if each.is_relative_to(top):
@@ -83,7 +82,7 @@ class Scope:
     def enter(self, folder: Path, rule: IgnoreRule | None) -> Scope:
         """Return the scope of a folder in this one, about which `rule` has decided. Raises: OSError."""
         git_rules, repository = self.git_rules, self.repository
-        if os.path.exists(folder / ".git"):  # noqa: PTH110 - never raises
+        if (folder / ".git").exists():
             repository = Repository(folder)
             git_rules = tuple(
                 each for file in repository.list_exclude_files() for each in _read(file, folder, GIT_FILE)
@@ -132,7 +131,7 @@ def _find_last(rules: Sequence[IgnoreRule], path: Path, is_folder: bool) -> Igno
 def _read(file: Path, base: Path, source: str) -> list[IgnoreRule]:
     from pathspec import GitIgnoreSpec  # slow to import, and most commands pack nothing
 
-    if not os.path.isfile(file):  # noqa: PTH113 - never raises
+    if not file.is_file():
         return []
     rules = []
     for line in file.read_text(encoding="utf-8-sig", errors="surrogateescape").splitlines():

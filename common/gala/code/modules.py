@@ -44,7 +44,7 @@ def find_file(roots: Sequence[Path], module: str) -> Path | None:
     if not is_users(module) or not all(parts):
         return None
     names = (Path(*parts, PACKAGE_FILE), Path(*parts[:-1], f"{parts[-1]}.py"))
-    return next((root / name for root in roots for name in names if os.path.isfile(root / name)), None)  # noqa: PTH113 - never raises
+    return next((root / name for root in roots for name in names if (root / name).is_file()), None)
 
 
 def find_import_folder(module: str) -> Path | None:

@@ -200,7 +200,7 @@ def _list_required_files(wanted: requirements.Wanted, shipped: Collection[str]) 
         if not line.relative_path or not line.is_package:
             continue
         path = Path(os.path.normpath(root / line.relative_path))
-        described = [path / name for name in project.FILES if os.path.isfile(path / name)]  # noqa: PTH113 - never raises
+        described = [path / name for name in project.FILES if (path / name).is_file()]
         if path.is_relative_to(root) and path.is_file():
             yield path
         elif not path.is_relative_to(root) or not any((root / name).is_relative_to(path) for name in shipped):

@@ -5,8 +5,6 @@ does not exist. Only its log has the reason. Asking the index again would not do
 pip knows all indexes, proxies and credentials.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import re
@@ -26,9 +24,6 @@ _SILENCE: Final = re.compile(
     r"connection error: |Max retries exceeded|timed out|Connection broken|IncompleteRead|IncompleteDownload"
     r"|incomplete-download"
 )
-_DAMAGED_WHEEL: Final = re.compile(r"/pip-unpack-\S+ is invalid")
-_WRONG_HASH: Final = "DO NOT MATCH THE HASHES"
-"""Older versions of pip notice a download that broke off only by its content, in one of these two ways."""
 _RETRYING: Final = "WARNING: Retrying ("
 _UNTRUSTED: Final = "CERTIFICATE_VERIFY_FAILED"
 _HOST: Final = re.compile(r"https?://(?:[^/@\s]*@)?([-.:\w]*\w)|host='([-.\w]+)'")
@@ -45,11 +40,10 @@ class PipFindings:
     """The last lines of the first build that failed."""
 
 
-def read(file: Path, *, has_own_hashes: bool = False, is_cut_short: bool = False) -> PipFindings:
+def read(file: Path, *, is_cut_short: bool = False) -> PipFindings:
     """Read a log, which may be missing.
 
     Args:
-        has_own_hashes: the user has given hashes. A mismatch may then be a mistake, and not a damaged download.
         is_cut_short: pip was stopped, so a request that it was still repeating is an outage too.
     """
     outage = build_output = ""
@@ -59,8 +53,7 @@ def read(file: Path, *, has_own_hashes: bool = False, is_cut_short: bool = False
             if not build_output and _BUILD_FAILED.match(line):
                 build_output = "\n" + "".join(recent)
             elif not outage and _GIVEN_UP.match(line):
-                is_damaged = _DAMAGED_WHEEL.search(line) or (_WRONG_HASH in line and not has_own_hashes)
-                outage = "a download is damaged" if is_damaged else _describe_outage(line)
+                outage = _describe_outage(line)
             if line.strip():
                 recent.append(line)
     if is_cut_short and not outage and recent and _RETRYING in recent[-1]:

@@ -68,11 +68,11 @@ def read(folder: Path) -> Project | None:
     toml, cfg, script = (folder / name for name in FILES)
     file = toml
     try:
-        document = tomllib.loads(toml.read_text(encoding="utf-8-sig")) if os.path.isfile(toml) else {}  # noqa: PTH113 - never raises
+        document = tomllib.loads(toml.read_text(encoding="utf-8-sig")) if toml.is_file() else {}
         declared = _read_pyproject(folder, document)
         found = {toml: declared}
         for file, reader in ((cfg, _read_setup_cfg), (script, _read_setup_py)):
-            found[file] = reader(file) if os.path.isfile(file) else {}  # noqa: PTH113 - never raises
+            found[file] = reader(file) if file.is_file() else {}
         giving = [each for each in (toml, script, cfg) if "install_requires" in found[each]]
         if not (giving := giving or [each for each in found if found[each]]):
             return None

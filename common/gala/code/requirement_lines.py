@@ -120,7 +120,7 @@ def read(root: Path, name: str | None, files: list[Path], *, is_constraint: bool
     """
     if not name or (file := Path(os.path.normpath(root / name))) in files:
         return
-    if Path(name).is_absolute() or not file.is_relative_to(root) or not os.path.isfile(file):  # noqa: PTH113 - never raises
+    if Path(name).is_absolute() or not file.is_relative_to(root) or not file.is_file():
         remedy = "name it by a relative path, and set spec.code.path to a folder that holds it"
         raise SpecError([Problem(path=FILE_FIELD, value=name, message=f"must be a file in {root}", remedy=remedy)])
     files.append(file)
@@ -139,7 +139,7 @@ def read(root: Path, name: str | None, files: list[Path], *, is_constraint: bool
             if line.option in (REQUIREMENT, CONSTRAINT) and location and location == line.path:
                 yield from read(root, (folder / location).as_posix(), files, is_constraint=line.option == CONSTRAINT)
                 continue
-            if line.option == FIND_LINKS and line.relative_path and os.path.exists(file.parent / location):  # noqa: PTH110 - never raises
+            if line.option == FIND_LINKS and line.relative_path and (file.parent / location).exists():
                 location = (folder / location).as_posix()
             known = line.name or (frozen_name if line.option == EDITABLE else "")
             yield dataclasses.replace(line, name=known, location=location, is_constraint=is_constraint)

@@ -45,7 +45,6 @@ _WITHOUT_HISTORY: Final = dict.fromkeys(
     ("SETUPTOOLS_SCM_PRETEND_VERSION", "PDM_BUILD_SCM_VERSION"), project.UNKNOWN_VERSION
 )
 """Variables for building a shipped project, which has no git history to take its version from."""
-_HASH: Final = re.compile(r"--hash\b|[#&](sha\d+|md5)=")
 _PIP_NOISE: Final = ("[notice]", "Requirement already satisfied", "To fix this", "1. ", "2. ", "note: ", "hint: ")
 
 
@@ -235,8 +234,7 @@ def _run_pip(
             what = f"pip was ended by signal {-result.returncode}, perhaps for lack of memory"
             raise _describe_failure(what, result.stdout, pip_log.PipFindings())
         if result.returncode != 0:
-            findings = pip_log.read(log_file, has_own_hashes=any(_HASH.search(line.text) for line in wanted.lines))
-            raise _describe_failure("pip has failed", result.stdout, findings)
+            raise _describe_failure("pip has failed", result.stdout, pip_log.read(log_file))
     except subprocess.TimeoutExpired as error:
         what = f"pip has not finished in {error.timeout:.0f} s"
         raise _describe_failure(what, error.output or b"", pip_log.read(log_file, is_cut_short=True)) from None
@@ -286,6 +284,8 @@ def _describe_failure(what: str, output: bytes, findings: pip_log.PipFindings) -
     start = f"cannot install the requirements of spec.code: {what}: "
     is_torch = any("(constraint) torch==" in line for line in lines)
     end = "; the installed torch is never replaced: loosen the requirement, or use another image" if is_torch else ""
+    if tool := re.search(r"command '([^']+)' failed: No such file", text):
+        end = f"; a package must be compiled with {tool[1]}: install that, or in a cluster use an image that has it"
     while len(lines) > 1 and len(start + " | ".join(lines) + end) > MAX_MESSAGE:
         del lines[0]
     return (IndexUnavailableError if findings.outage else UsageError)(start + " | ".join(lines) + end)

@@ -107,7 +107,7 @@ class Selection:
         for path in sorted(folder.iterdir()):
             if _CLUTTER.fullmatch(path.name):
                 continue
-            name, is_folder = path.relative_to(self.root).as_posix(), os.path.isdir(path)  # noqa: PTH112 - never raises
+            name, is_folder = path.relative_to(self.root).as_posix(), path.is_dir()
             self._exceptions |= {
                 each: True for each in exceptions if each.matches(path.as_posix(), is_folder=is_folder)
             }
@@ -138,7 +138,7 @@ class Selection:
         if path.is_symlink() or target != Path(os.path.realpath(path.parent), path.name):
             if not target.is_relative_to(self.root) and not target.is_relative_to(entered[0]):
                 return "link that leaves the folder"
-            if not os.path.exists(target) or any(each.is_relative_to(target) for each in entered):  # noqa: PTH110 - never raises
+            if not target.exists() or any(each.is_relative_to(target) for each in entered):
                 return "broken or circular link"
         if target.is_dir():
             if (target / "pyvenv.cfg").exists() or (target / "conda-meta").exists():

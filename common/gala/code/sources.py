@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -72,7 +71,7 @@ def list_further_folders(named: Sequence[str], folders: Sequence[Path]) -> Itera
 
 def _read_project(folder: Path) -> Project | None:
     """Return a folder's project, unless .galaignore lists a file of it, or it is GALA."""
-    files = [folder / name for name in project.FILES if os.path.isfile(folder / name)]  # noqa: PTH113 - never raises
+    files = [folder / name for name in project.FILES if (folder / name).is_file()]
     if not files or any(map(Selection(folder).is_disowned, files)):
         return None
     found = project.read(folder)
@@ -82,8 +81,8 @@ def _read_project(folder: Path) -> Project | None:
 def _find_project_folder(start: Path) -> Path | None:
     """Return the nearest folder from `start` upwards, within its repository, that has a project's file."""
     for folder in (start, *start.parents[:-1]):
-        if any(os.path.isfile(folder / name) for name in project.FILES):  # noqa: PTH113 - never raises
+        if any((folder / name).is_file() for name in project.FILES):
             return folder
-        if os.path.exists(folder / ".git"):  # noqa: PTH110 - never raises
+        if (folder / ".git").exists():
             break
     return None

@@ -137,7 +137,7 @@ def wait_and_deliver(
 
 
 def _check_writable(flag: str, path: Path, *, is_folder: bool) -> None:
-    existing = next(each for each in (path, *path.absolute().parents) if os.path.exists(each))  # noqa: PTH110 no errors
+    existing = next(each for each in (path, *path.absolute().parents) if each.exists())
     if existing.is_dir() != (is_folder or existing != path):
         what = "is a folder; give a file" if existing.is_dir() else "is not a folder"
         raise UsageError(f"{flag}: {existing} {what}")

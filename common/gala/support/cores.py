@@ -6,8 +6,6 @@ inside a 2-core container is throttled most of the time.
 The local launcher divides the cores among its workers. A worker without GALA_THREADS uses all of them.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from pathlib import Path
@@ -17,12 +15,8 @@ from gala.support.cgroups import CGROUPS, PROC, list_folders, read
 
 def available_cores(proc: Path = PROC, cgroups: Path = CGROUPS) -> int:
     """Return the number of usable cores, at least 1. A quota of 1.5 cores counts as 2."""
-    try:
-        cores = len(os.sched_getaffinity(0))
-    except AttributeError:  # not Linux
-        cores = os.cpu_count() or 1
     quotas = (_quota_v2(folder) or _quota_v1(folder) for folder in list_folders("cpu", proc, cgroups))
-    return max(1, min([cores, *(math.ceil(quota) for quota in quotas if quota)]))
+    return max(1, min([os.process_cpu_count() or 1, *(math.ceil(quota) for quota in quotas if quota)]))
 
 
 def threads_per_learner(num_learners: int, cores: int) -> int:

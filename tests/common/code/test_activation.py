@@ -142,6 +142,15 @@ def test_a_failed_build_is_a_mistake_and_shows_its_last_lines(project):
 
 
 @pytest.mark.processes
+def test_a_missing_build_tool_is_named_with_the_remedy(project):
+    error = "error: command 'swig' failed: No such file or directory"  # the words of setuptools
+    backend = f"def get_requires_for_build_wheel(config_settings):\n    raise SystemExit({error!r})"
+    write_files(project, build_package("[]") | {"package/backend.py": backend})
+    with pytest.raises(UsageError, match="must be compiled with swig: install that"):
+        prepare(project, code={"path": ".", "requirements": ["./package"]})
+
+
+@pytest.mark.processes
 def test_an_outage_is_recognised_while_build_requirements_are_installed(project):
     write_files(project, build_package('["maze-prizes"]'))
     with serve(lambda request: Response(429)) as index:

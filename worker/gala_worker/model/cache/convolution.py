@@ -111,8 +111,7 @@ class ConvolutionCache:
         Run the backward pass before the next rollout overwrites the buffers; autograd raises an error afterwards.
         """
         hidden = self._images.hidden3[1 : 1 + self._num_images]
-        # torch 2.16 annotates `apply`, and 2.13 does not.
-        features: Tensor = _CachedTrunk.apply(  # type: ignore[no-untyped-call, unused-ignore]
+        features: Tensor = _CachedTrunk.apply(
             self._trunk, self._weights, self._backward_convolutions, hidden, self._features, *self._trunk.parameters()
         )
         return features
