@@ -103,7 +103,9 @@ def find_errors(templates, packages, folder):
 
 @pytest.fixture(scope="module")
 def image(tmp_path_factory):
-    return link_distributions(list_image_distributions(), tmp_path_factory.mktemp("image") / "packages")
+    """The image's packages in this interpreter's versions, which may have other dependencies than the locked ones."""
+    installed = [name for name in list_image_distributions() if any(metadata.distributions(name=name))]
+    return link_distributions(list_required_distributions(installed), tmp_path_factory.mktemp("image") / "packages")
 
 
 def test_exactly_the_templates_that_the_image_cannot_load_name_requirements(image, tmp_path):
