@@ -135,10 +135,10 @@ lock: | $(BIN)/python ## write the images' lock files in locks/; LOCK_OPTIONS=--
 	$(VENV)/uv/bin/python -m pip install --quiet "$(UV)"
 	PATH="$(abspath $(VENV)/uv/bin):$$PATH" TORCH="$(TORCH)" locks/update.sh $(LOCK_OPTIONS)
 
-# In a separate environment: it needs NumPy 1 and Gymnasium 0.29.
-sample-factory: | $(BIN)/python ## install Sample Factory for benchmarks/speed/throughput.py
-	$(BIN)/python -m venv $(VENV)/sample-factory
-	$(VENV)/sample-factory/bin/python -m pip install --quiet "$(TORCH)" sample-factory==2.1.1 envpool==0.8.4 'shimmy<2'
+# In a separate environment: it needs NumPy 1, Gymnasium 0.29 and an EnvPool that has no wheel for a later Python.
+sample-factory: | $(BIN)/python ## install Sample Factory for benchmarks/speed/throughput.py; needs python3.11
+	python3.11 -m venv $(VENV)/sample-factory
+	$(VENV)/sample-factory/bin/python -m pip install --quiet sample-factory==2.1.1 envpool==0.8.4 'shimmy<2'
 
 manifests: $(VENV)/installed-dev ## generate crds/galarun.yaml, the chart's copy and the generated reference; copy the version into the chart
 	$(BIN)/gala crd > crds/galarun.yaml
