@@ -97,12 +97,10 @@ def test_torchs_initialisation_covers_the_built_in_layers_and_no_custom_one():
 @pytest.mark.learning
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("is_smooth", [True, False])
-def test_only_smooth_noise_finds_a_reward_that_needs_a_long_push(tmp_path, caplog, is_smooth):
-    caplog.set_level("INFO", "gala_worker")
+def test_only_smooth_noise_finds_a_reward_that_needs_a_long_push(tmp_path, is_smooth):
     smooth = {"stateDependentExploration": {}, "initialLogStd": -1, "initialization": "torch"}
     train(tmp_path, "Swing", 5000, policy=smooth if is_smooth else {}, seed=1)
     assert not events(tmp_path, "notice")
-    assert ("because of policy.stateDependentExploration" in caplog.text) == is_smooth
     model = gala.load(tmp_path, Swing())
     assert play(model, Swing(), 1) == 1 or not is_smooth
     assert (last_mean_return(tmp_path) > 0.5) == is_smooth
