@@ -34,7 +34,7 @@ def test_a_run_whose_sidecar_stays_down_ends_with_its_model(namespace, make_run)
     }
     namespace.apply(make_run("once", sidecar=sidecar, totalSteps=200, supervision={"startTimeoutSeconds": 30}))
     namespace.wait_condition("once", "Failed", "NoScore")
-    status = namespace.wait("galaruns", "once", lambda run: "finalModel" in run["status"])["status"]
+    status = namespace.wait("galaruns", "once", lambda run: "finalModel" in run["status"] and run["status"])
     assert {"sha256", "evaluationError"} <= status["finalModel"].keys()
     assert "already running" in status["complaints"][0]["message"]
     namespace.wait("galaruns", "once", lambda run: run["status"]["finalModel"]["location"] == "pod/once-results")
@@ -64,5 +64,5 @@ def test_the_final_evaluation_names_a_server_that_is_gone(namespace, make_run):
     namespace.wait_condition("gone", "RingFormed", "Formed")
     namespace.delete("pod", "sim-1")
     namespace.wait_condition("gone", "Failed", "NoScore")
-    model = namespace.wait("galaruns", "gone", lambda run: "finalModel" in run["status"])["status"]["finalModel"]
+    model = namespace.wait("galaruns", "gone", lambda run: run["status"].get("finalModel"))
     assert ("meanReturn" in model, "dense_simulator_index 1;" in model["evaluationError"]) == (False, True)
