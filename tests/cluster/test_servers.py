@@ -64,6 +64,7 @@ def test_the_final_evaluation_names_a_server_that_is_gone(namespace, make_run):
     namespace.wait_condition("gone", "RingFormed", "Formed")
     namespace.delete("pod", "sim-1")
     namespace.patch("gone", totalSteps=max(1, namespace.status("gone").get("steps", 0)))
+    namespace.wait_state("gone", "Succeeded", "Failed")  # a minute each for the straggler and for both evaluations
     namespace.wait_condition("gone", "Failed", "NoScore")
     model = namespace.wait("galaruns", "gone", lambda run: run["status"].get("finalModel"))
     assert ("meanReturn" in model, "dense_simulator_index 1;" in model["evaluationError"]) == (False, True)
