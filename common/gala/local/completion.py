@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -93,9 +94,9 @@ def _finish(session: LaunchSession) -> int:
     missed = summaries.check_min_return(session.directory, evaluation.min_return, session.resume_command)
     missed = missed or summaries.check_gates(session.directory, evaluation, session.resume_command)
     session.write_record("failed" if missed else "finished")
-    # The last poll may be older than all the training, so the table that stays on the screen is made from the files.
-    ended = read_snapshot(read_thinned_run(session.directory.path))
-    session.display.show(replace(ended, note="", hint=ended.state.lower()), now=time.monotonic())
+    with suppress(UsageError):  # the table that stays is made from the files, since the last poll may be outdated
+        ended = read_snapshot(read_thinned_run(session.directory.path))
+        session.display.show(replace(ended, note="", hint=ended.state.lower()), now=time.monotonic())
     shown, seconds = [], session.record.wall_seconds
     if session.stored is None and session.run.spec.tracking is None:  # nothing else will be said, or can still fail
         session.display.close()
