@@ -8,9 +8,10 @@ from run_documents import lasting
 pytestmark = [pytest.mark.processes, pytest.mark.learning, pytest.mark.timeout(600)]
 
 
-def start(live_run, kwargs, **fields):
-    environment = {"id": "restarting:Engine", "simulators": 2, "independent": True, "kwargs": kwargs}
-    document = lasting("engine", algorithm="GALA-PPO", environment=environment, hyperparameters={"rolloutLength": 128})
+def start(live_run, kwargs, simulators=2, **fields):
+    environment = {"id": "restarting:Engine", "simulators": simulators, "independent": True, "kwargs": kwargs}
+    hyperparameters = {"rolloutLength": 256 // simulators}
+    document = lasting("engine", algorithm="GALA-PPO", environment=environment, hyperparameters=hyperparameters)
     document["spec"] |= fields
     return live_run(document)
 
@@ -24,8 +25,9 @@ def test_a_run_whose_actions_crash_the_simulator_stops_at_once_and_asks_for_the_
 
 
 def test_failures_by_chance_stand_beside_the_score_and_do_not_lower_it(live_run):
-    evaluation = {"everySteps": 0, "minReturn": 20}
-    run = start(live_run, {"risks": [0.025, 0.025]}, learners=1, totalSteps=2000, evaluation=evaluation)
+    """Fifty failures do not always clear the actions. With one simulator the seed decides that, and not the timing."""
+    fields = {"learners": 1, "seed": 2, "totalSteps": 2000, "evaluation": {"everySteps": 0, "minReturn": 20}}
+    run = start(live_run, {"risks": [0.025, 0.025]}, simulators=1, **fields)
     assert run.process.wait(500) == 0, run.log.read_text()
     card, output, report = run.card(), run.log.read_text(), (run.directory / "report.html").read_text()
     greedy, failures = card["evaluation"]["greedy"], card["simulatorFailures"]

@@ -54,20 +54,20 @@ WHOLE = {0: 1, 1: 2, 2: 3, 3: 0}
 
 
 class PauseMonitor:
-    """Polls learners and tracks the longest time in which one made no update."""
+    """Polls learners and tracks the longest time in which one made no step. An update can take seconds."""
 
     def __init__(self, run: LiveRun, ranks: list[int]) -> None:
         self._run = run
-        self._last = {rank: (time.monotonic(), run.status(rank)["updates"]) for rank in ranks}
+        self._last = {rank: (time.monotonic(), run.status(rank)["steps"]) for rank in ranks}
         self.longest_pause = 0.0
         self.incarnations = {rank: run.status(rank)["incarnation"] for rank in ranks}
 
     def poll(self) -> None:
-        for rank, (since, updates) in self._last.items():
+        for rank, (since, steps) in self._last.items():
             asked = time.monotonic()
             status = self._run.status(rank)
-            if status.get("updates", updates) != updates:
-                self._last[rank] = (time.monotonic(), status["updates"])
+            if status.get("steps", steps) != steps:
+                self._last[rank] = (time.monotonic(), status["steps"])
             else:  # measure up to the request: the response may be slow on a busy machine
                 self.longest_pause = max(self.longest_pause, asked - since)
             assert status.get("incarnation", self.incarnations[rank]) == self.incarnations[rank], "it was restarted"
