@@ -25,7 +25,8 @@ def test_a_ring_learns_to_reach_goals_across_a_resume_and_its_exported_model_rea
     monkeypatch.delenv("PYTHONSAFEPATH", raising=False)
     init("goals")
     run = "run", "galarun.yaml", "--learners=2", "--set=spec.environment.independent=true", "--output=runs"
-    run += ("--set=spec.evaluation.episodes=2",)
+    # By default the rate and the exploration would fade twice, once before each total.
+    run += "--set=spec.evaluation.episodes=2", "--set=spec.hyperparameters.learningRateSchedule=constant"
     execute(*run, "--set=spec.totalSteps=1000")
     execute(*run, "--set=spec.totalSteps=3000")
     assert "the replay buffer has" in (tmp_path / "runs/goals/learner-1/log.txt").read_text()
