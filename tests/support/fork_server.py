@@ -255,7 +255,7 @@ def _run(command: list[str]) -> None:
     if not (is_safe or os.environ.get("PYTHONSAFEPATH")):
         folders.insert(0, str(Path.cwd() if first in ("-m", "-c") else Path(first).parent))
     sys.modules.pop("sitecustomize", None)
-    names = {entry.name.partition(".")[0] for folder in folders for entry in Path(folder).glob("*")}
+    names = {entry.name.partition(".")[0] for folder in {*folders} - {*sys.path} for entry in Path(folder).glob("*")}
     if any(_is_shadowed(name, folders) for name in names & sys.modules.keys()):
         os.execv(command[0], command)
     sys.path[:0] = folders

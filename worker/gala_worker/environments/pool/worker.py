@@ -5,8 +5,6 @@ message, in order. A step's arrays go into shared memory, and its message is emp
 a failure it closes its simulators and exits, and the learner decides on a new process.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import logging
 import math
@@ -163,6 +161,7 @@ def serve(connection: Connection[Any, Any], *, threads: int | None) -> NoReturn:
         faulthandler.register(STACK_SIGNAL, 2)
     _limit_threads(threads)
     user_program.host()
+    source_hashes.skip_inherited()
     channel = Channel()
     server = _Server(connection, channel)
     with channel, suppress(EOFError, ConnectionError):

@@ -5,8 +5,6 @@ that it uses, through all of the user's modules. Folders, comments and the versi
 The numbers in those globals count as well, and so do the data files that the statements and the kwargs name.
 """
 
-from __future__ import annotations
-
 import ast
 import json
 import math

@@ -1,7 +1,5 @@
 """Breakpoints in a process without a terminal, and the state of one that is being debugged."""
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import os

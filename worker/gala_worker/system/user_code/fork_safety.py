@@ -3,8 +3,6 @@
 A fork has no other threads. A client's event loop is then gone, and torch waits for ever for those of OpenMP.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """The installed packages that a learner's simulators have imported, in its process or in their own."""
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Iterable

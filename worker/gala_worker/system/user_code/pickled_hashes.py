@@ -1,7 +1,5 @@
 """Hashes of a script's classes and functions with all that they hold. Their pickle differs in every process."""
 
-from __future__ import annotations
-
 import dis
 import hashlib
 import random

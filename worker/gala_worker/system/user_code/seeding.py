@@ -1,7 +1,5 @@
 """Seeds of the process-wide RNGs that custom environments draw from, and of the action sampler."""
 
-from __future__ import annotations
-
 import random
 import sys
 from contextvars import ContextVar

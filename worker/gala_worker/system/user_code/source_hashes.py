@@ -5,8 +5,6 @@ and its simulator processes have really imported are added, since an import may 
 or those sources name is known by its version, except GALA's own: Gymnasium's tasks have theirs in their ids.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import json
@@ -18,7 +16,9 @@ import warnings
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from importlib import metadata
+from itertools import takewhile
 from pathlib import Path
+from types import ModuleType
 from typing import Final
 
 from gala.code import modules
@@ -29,14 +29,21 @@ from gala_worker.system.user_code.packages import list_distributions
 from gala_worker.system.user_code.pickled_hashes import PickledHash, hash_bytes
 
 _INSTALLED: Final = ("site-packages", "dist-packages", sysconfig.get_path("stdlib"))
+_MARK: Final = "gala_worker.inherited"
 
 of_children: dict[str, str] = {}
 """The results of `list_files` in the simulator processes."""
 
 
+def skip_inherited() -> None:
+    """Leave the modules so far to the parent's `list_files`. By reading them, a fork would copy their memory pages."""
+    sys.modules[_MARK] = sys.modules.pop(_MARK, ModuleType(_MARK))
+
+
 def list_files() -> dict[str, str]:
     """Return the file of each module that this process has imported, unless it is installed."""
-    found = {name: getattr(module, "__dict__", {}).get("__file__") for name, module in sys.modules.copy().items()}
+    names = [*takewhile(_MARK.__ne__, reversed(sys.modules))]
+    found = {name: getattr(sys.modules.get(name), "__dict__", {}).get("__file__") for name in names}
     files = {name: file for name, file in found.items() if isinstance(file, str) and not name.startswith("__")}
     return {name: file for name, file in files.items() if modules.is_users(name) and not is_installed(name, file)}
 

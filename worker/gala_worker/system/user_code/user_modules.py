@@ -1,7 +1,5 @@
 """Import of a custom environment, network or trainer that a GalaRun names as `package.module:name`."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import sys

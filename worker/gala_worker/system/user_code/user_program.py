@@ -3,8 +3,6 @@
 A process of this package has arguments and a log of its own, and skips the interpreter's shutdown (`exit_now`).
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import gc
