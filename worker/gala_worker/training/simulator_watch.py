@@ -110,7 +110,7 @@ class SimulatorWatch:
             self._tracebacks.add(failure.traceback)
             details["traceback"] = failure.traceback
         monitor.metrics.event(RESTART_EVENT, **details)
-        text = f"{sentence}, and is restarted alone; see the learner's log"
+        text = f"{sentence}; that process is restarted alone; see the learner's log"
         notify(text, NOTICE_KINDS.get(failure.kind, Kind.SIMULATOR_RAISED))
         if restart.has_undeclared_calls:
             notify(f"{restart.name} was restarted after a callback's calls{calls}", Kind.CALLS_AFTER_RESTART)

@@ -12,6 +12,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
 
+import numpy as np
 import pytest
 import safetensors
 import safetensors.numpy
@@ -318,10 +319,12 @@ def test_a_module_that_only_a_simulator_process_imports_is_recorded():
     simulators = PooledSimulators(spec.environment, choose_limits(spec), import_seed=0, seed=0, first_index=0)
     try:
         simulators.reset(0)
+        assert sources.read().keys() == FILES.keys() - {"aim_controller.py", "aim_callback.py", "aim_bonus.py"}
+        simulators.step(np.zeros((1, 1), np.float32))
+        assert "aim_bonus.py" in sources.read()
     finally:
         simulators.close()
-    assert "aim_plugin" not in sys.modules
-    assert sources.read().keys() == FILES.keys() - {"aim_controller.py", "aim_callback.py", "aim_bonus.py"}
+    assert sys.modules.keys().isdisjoint({"aim_plugin", "aim_bonus"})
 
 
 SCRIPT = """

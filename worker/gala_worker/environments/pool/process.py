@@ -290,6 +290,7 @@ class SimulatorProcess:
         assert self._connection is not None
         message = self._connection.recv_bytes()
         answer: Answer = pickle.loads(message) if message else Answer()  # from this learner's own process
+        source_hashes.of_children.update(answer.files)
         for line in answer.logs:
             if isinstance(line, LogLine):
                 self._owner.log(line)
@@ -323,7 +324,6 @@ class SimulatorProcess:
             self.first, self._starting_seconds, self._failure = answer.result, None, None
             connections.add_servers(answer.result.servers)
             packages.add_modules(answer.result.modules)
-            source_hashes.of_children.update(answer.result.files)
         try:
             if command == "step" or (command == "reset" and self.is_lost):
                 self.on_step()

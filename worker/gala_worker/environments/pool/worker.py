@@ -83,8 +83,6 @@ class ResetResult(NamedTuple):
     """`connections.list_servers`."""
     modules: set[str]
     """`packages.list_modules`, in a run on several machines."""
-    files: Mapping[str, str] = {}
-    """`source_hashes.list_files`."""
 
 
 class StepDetails(NamedTuple):
@@ -112,6 +110,8 @@ class Answer(NamedTuple):
     """That of a `call` or `set_attr`, after which the process goes on."""
     failure: ProcessFailure | None = None
     logs: tuple[LogLine | Notice, ...] = ()
+    files: Mapping[str, str] = {}
+    """`source_hashes.list_files`, after an import. Any request may be the first to need a module."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -218,6 +218,8 @@ class _Server:
         channel.connect(self._logs.append)
         self._simulators: VectorSimulators | None = None
         self._journal: Journal
+        self._imported = 0, list[str]()
+        """The number of modules at the last answer, and the newest one."""
         self._unrelated = connections.list_sockets()
         """The sockets that the fork has inherited, and closed ones without which a reset has succeeded."""
 
@@ -247,7 +249,11 @@ class _Server:
 
     def _encode(self, answer: Answer) -> bytes:
         is_empty = answer.result is None and answer.error is None and answer.failure is None and not self._logs
-        return b"" if is_empty else bytes(cloudpickle.dumps(answer._replace(logs=tuple(self._logs))))
+        before, self._imported = self._imported, (len(sys.modules), source_hashes.list_newest_modules(1))
+        files = {} if before == self._imported else source_hashes.list_files()
+        if is_empty and not files:
+            return b""
+        return bytes(cloudpickle.dumps(answer._replace(logs=tuple(self._logs), files=files)))
 
     def _execute(self, command: Command, arguments: Any) -> Any:
         if command == "create":
@@ -268,9 +274,7 @@ class _Server:
                 observations = simulators.reset(*arguments)
                 self._unrelated |= connections.list_closed()
                 modules = packages.list_modules() if names.ENV_HOST_RANKS in os.environ else set()
-                return ResetResult(
-                    observations, _uses_gpu(), connections.list_servers(), modules, source_hashes.list_files()
-                )
+                return ResetResult(observations, _uses_gpu(), connections.list_servers(), modules)
             case "apply":
                 return arguments[0](simulators, *arguments[1:])
             case "call":

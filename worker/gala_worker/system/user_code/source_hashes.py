@@ -16,7 +16,7 @@ import warnings
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from importlib import metadata
-from itertools import takewhile
+from itertools import islice, takewhile
 from pathlib import Path
 from types import ModuleType
 from typing import Final
@@ -40,10 +40,16 @@ def skip_inherited() -> None:
     sys.modules[_MARK] = sys.modules.pop(_MARK, ModuleType(_MARK))
 
 
+def list_newest_modules(count: int | None = None) -> list[str]:
+    """Return the names of that many modules that this process has imported, the newest first."""
+    while True:
+        with suppress(RuntimeError):  # another thread has imported one meanwhile
+            return [*islice(takewhile(_MARK.__ne__, reversed(sys.modules)), count)]
+
+
 def list_files() -> dict[str, str]:
     """Return the file of each module that this process has imported, unless it is installed."""
-    names = [*takewhile(_MARK.__ne__, reversed(sys.modules))]
-    found = {name: getattr(sys.modules.get(name), "__dict__", {}).get("__file__") for name in names}
+    found = {name: getattr(sys.modules.get(name), "__dict__", {}).get("__file__") for name in list_newest_modules()}
     files = {name: file for name, file in found.items() if isinstance(file, str) and not name.startswith("__")}
     return {name: file for name, file in files.items() if modules.is_users(name) and not is_installed(name, file)}
 
