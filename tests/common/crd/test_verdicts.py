@@ -24,7 +24,7 @@ from run_documents import CHOSEN_ALGORITHMS, CORRECTION, MINIMAL
 SCHEMA: dict[str, Any] = crd.definition()["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
 WORDS = ["a", "A", "", "pong", "a.b/c", "ALE/Pong-v5", "GALA_X", "gala-x", "gala.dev/x", "nvidia.com/gpu", "500m",
          "4Gi", "mine:Own", "Exists", "-1", "7e-4", "a\n", "/data", "/a:b", "x" * 64, "x" * 260, "ü",
-         "Ring"]  # fmt: skip
+         "Ring", "s3://a", "gs://a/b", "az://a/b c", "file:///a", "file://a"]  # fmt: skip
 ODD = st.sampled_from([None, True, 0, 1, -1, 2.0, 0.5, "", "a", "1", [], {}, [None], {"a": None}])
 JSON = st.recursive(st.sampled_from([None, True, 1, 0.5, "a"]), lambda inner: st.dictionaries(st.just("k"), inner))
 
