@@ -148,6 +148,14 @@ def forget_jax():
     sys.modules.pop("jax", None)
 
 
+@pytest.fixture(autouse=True, scope="module")
+def forget_selected_code():
+    """A loaded run's code stays on `sys.path` and in the environment until the next run is loaded."""
+    yield
+    if activation := sys.modules.get("gala.code.activation"):
+        activation._deselect()
+
+
 @pytest.fixture(autouse=True)
 def forget_proxies():
     """`urlopen` keeps the proxies of its first call, which a test may have set to a closed port."""

@@ -79,12 +79,12 @@ def forget():
 
 
 @pytest.fixture
-def install(tmp_path, monkeypatch):
+def install(tmp_path_factory, monkeypatch):
     """Return a function that imports the project from a new folder, with one replacement in its files."""
 
     def install(old="", new=""):
-        folder = tmp_path / f"project-{len(sys.path)}"
-        (folder / "mill_parts").mkdir(parents=True)
+        folder = tmp_path_factory.mktemp("project")
+        (folder / "mill_parts").mkdir()
         assert any(old in content for content in FILES.values())
         for name, content in FILES.items():
             (folder / name).write_text(content.replace(old, new))
