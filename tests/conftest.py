@@ -5,6 +5,7 @@ import fcntl
 import functools
 import gc
 import os
+import signal
 import sys
 import urllib.request
 from pathlib import Path
@@ -149,11 +150,32 @@ def forget_jax():
 
 
 @pytest.fixture(autouse=True, scope="module")
-def forget_selected_code():
-    """A loaded run's code stays on `sys.path` and in the environment until the next run is loaded."""
+def restore_process():
+    """Undo what loaded runs and commands leave in this process, since xdist varies the files that share it."""
+    path = sys.path.copy()
+    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
+    handlers = {number: signal.getsignal(number) for number in numbers}
     yield
     if activation := sys.modules.get("gala.code.activation"):
         activation._deselect()
+    if fork_safety := sys.modules.get("gala_worker.system.user_code.fork_safety"):
+        fork_safety._threads.clear()
+    sys.path[:] = path
+    for number, handler in handlers.items():
+        signal.signal(number, handler)
+
+
+@pytest.fixture(autouse=True)
+def forget_workers():
+    """Undo what a learner or an evaluator in this process has set for the rest of its life."""
+    yield
+    if torch := sys.modules.get("torch"):
+        torch.set_flush_denormal(False)  # or Hypothesis refuses to draw floats
+    if connections := sys.modules.get("gala_worker.environments.creation.connections"):
+        connections._servers.clear()
+        connections._networked.clear()
+    if registry := sys.modules.get("gala_worker.environments.creation.registry"):
+        os.environ.pop(registry.ENV_POD_SIMULATORS, None)
 
 
 @pytest.fixture(autouse=True)

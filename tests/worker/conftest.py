@@ -26,7 +26,6 @@ from ended_run import Run, make_plan
 from gala import names
 from gala.spec import Environment
 from gala_worker.environments import Simulators, make_simulators
-from gala_worker.environments.creation import connections, registry
 from gala_worker.gossip import peer_state
 from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.system.user_code import fork_safety
@@ -219,13 +218,6 @@ class LiveRun:
         self.process.wait()
 
 
-@pytest.fixture(autouse=True)
-def restore_denormals() -> Iterator[None]:
-    """Undo the process-wide flushing of denormal numbers that learners and evaluators enable."""
-    yield
-    torch.set_flush_denormal(False)
-
-
 @pytest.fixture(scope="module")
 def live_run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., LiveRun]]:
     """Return a function that starts runs. They are killed after the module's tests."""
@@ -299,12 +291,3 @@ def hub_group(loop_thread: LoopThread, assert_loop_is_clean: None) -> Iterator[C
     """Return a factory of hubs with actors. They are closed after the test."""
     with contextlib.ExitStack() as stack:
         yield lambda *arguments, **options: HubGroup(loop_thread, stack, *arguments, **options)
-
-
-@pytest.fixture(autouse=True)
-def _forgets_servers():
-    """Undo what a worker in this process has recorded for the rest of its life."""
-    yield
-    connections._servers.clear()
-    connections._networked.clear()
-    os.environ.pop(registry.ENV_POD_SIMULATORS, None)
