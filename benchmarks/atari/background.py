@@ -4,7 +4,7 @@
 
 Runs one bare learner loop (`bare_loops`) per core. Each alternates between dense and sparse convolution, so that other
 load on the machine slows both alike. Prints the median milliseconds per update, and the share of the second layer's
-positions that change, by which learners choose between the two (`gala_worker.model.cache.background`).
+positions that change, by which learners choose between the two (`gala_worker.backends.cpu.cache.background`).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from unittest import mock
 
 import torch
 
-from gala_worker.model.cache import background
+from gala_worker.backends.cpu.cache import background
 from gala_worker.model.networks.network import to_patches
 
 sys.path.append(str(Path(__file__).parents[1] / "speed"))
@@ -39,7 +39,7 @@ TURN_UPDATES, WARM_UPDATES = 12, 2
 def take_turns(game: str, precision: str, seconds: float) -> dict[str, float]:
     """Return one learner's milliseconds per update in each mode, and the share of changed positions."""
     # Allow sparse convolution even on processors where it is slower.
-    mock.patch("gala_worker.model.cache.convolution.supports_sparse", return_value=True).start()
+    mock.patch("gala_worker.backends.cpu.cache.convolution.supports_sparse", return_value=True).start()
     emulator, network = bare_loops.BareEmulator(game), bare_loops.BareNetwork(precision)
     for _ in range(bare_loops.WARM_UP_STEPS):
         emulator.step()

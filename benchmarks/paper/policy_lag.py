@@ -34,7 +34,7 @@ from gala_worker.baselines.parameter_server.impala_rollouts import RolloutBatch
 from gala_worker.baselines.parameter_server.impala_update import Impala
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
 from gala_worker.environments.base import WithoutAttributes
-from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model import PolicyNetwork, make_policy
 from gala_worker.model.batch import forward_batch
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector, Stepper
@@ -144,7 +144,7 @@ def train(task: str, arm: str, lag: int, seed: int, steps: int | None = None) ->
         loss_reduction="mean",
     )
 
-    def build() -> tuple[ActorCritic, FlatState]:
+    def build() -> tuple[PolicyNetwork, FlatState]:
         policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=seed)
         return policy, FlatState(policy, policy.gossiped_buffers())
 
@@ -189,7 +189,7 @@ def train(task: str, arm: str, lag: int, seed: int, steps: int | None = None) ->
 
 
 @torch.no_grad()
-def _current_distributions(policy: ActorCritic, batch: RolloutBatch) -> torch.Tensor:
+def _current_distributions(policy: PolicyNetwork, batch: RolloutBatch) -> torch.Tensor:
     return forward_batch(policy, batch.observations, batch.starts, batch.state).parameters[: len(batch.rewards)]
 
 

@@ -18,7 +18,7 @@ import torch
 from torch import Tensor
 
 from gala.spec import parse
-from gala_worker.algorithms.updates.a2c import A2C
+from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.environments import make_simulators
 from gala_worker.evaluation.episodes import evaluate
 from gala_worker.model import make_policy

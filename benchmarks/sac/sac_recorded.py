@@ -20,7 +20,7 @@ import torch
 
 from gala.spec.parsing import loader
 from gala_worker.evaluation.episodes import make_evaluation_policy
-from gala_worker.model import ActorCritic
+from gala_worker.model import PolicyNetwork
 from gala_worker.model.flat import FlatState
 from gala_worker.system.user_code.user_modules import import_object
 
@@ -33,7 +33,7 @@ TEST_SEEDS: Final = range(1000, 1003)
 
 
 @torch.no_grad()
-def play(policy: ActorCritic, track: gymnasium.Env[object, object], seed: int) -> float:
+def play(policy: PolicyNetwork, track: gymnasium.Env[object, object], seed: int) -> float:
     """Return the return of one greedy episode."""
     observation, total, is_over = track.reset(seed=seed)[0], 0.0, False
     while not is_over:

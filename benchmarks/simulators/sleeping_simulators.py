@@ -150,7 +150,7 @@ class CostlyUpdates:
     """A callback that makes a learner's optimiser steps sleep, as if it had a large network and a core to itself."""
 
     def __init__(self, sample_seconds: float) -> None:
-        from gala_worker.algorithms.updates.numpy_gradient import NumpyGradient  # Sample Factory has no GALA
+        from gala_worker.backends.cpu.numpy_gradient import NumpyGradient  # Sample Factory has no GALA
 
         differentiate = NumpyGradient.differentiate
 

@@ -23,9 +23,10 @@ from recorder import Recorder
 from gala.errors import GalaError
 from gala.spec import Environment, Hyperparameters, Policy
 from gala_worker.algorithms.optimizers.rmsprop import RMSprop
+from gala_worker.backends.cpu.cache.rollout import ActivationCache
 from gala_worker.environments import make_simulators
 from gala_worker.environments.base import Observations
-from gala_worker.model import ActivationCache, make_policy
+from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.system.hardware.device import configure_torch
 

@@ -2,7 +2,7 @@
 
     python benchmarks/speed/small_networks.py [FILE ...] [--baseline PYTHON] [--learners N] [--rounds 10] [--json]
 
-The fast path computes the built-in MLP in NumPy (`gala_worker.model.numpy.numpy_mlp`); the plain path uses torch and
+The fast path computes the built-in MLP in NumPy (`gala_worker.backends.cpu.numpy_mlp`); the plain path uses torch and
 autograd, as for any other network. `--baseline` adds the interpreter of another checkout, for a before and after.
 
 Each contender trains the file's run with all its learners, without evaluations or checkpoints; A2C and PPO become
@@ -70,7 +70,7 @@ def serve_rounds(contender: str, folder: Path, rank: int) -> None:
     with suppress(ImportError):  # an older checkout has no timers
         from gala_worker.system.time_shares import total_seconds
     if contender == PLAIN:
-        mock.patch("gala_worker.model.numpy.numpy_mlp.is_supported", return_value=False).start()
+        mock.patch("gala_worker.backends.cpu.numpy_mlp.is_supported", return_value=False).start()
         mock.patch("gala_worker.algorithms.optimizers.rmsprop.SMALL", 0).start()
     step, began, until = GossipAlgorithm.step, Counter[str](), 0
 

@@ -12,10 +12,10 @@ import torch
 from batched_environments import describe, make_collector
 from collectors import build_collector
 from gala.spec import Hyperparameters, Policy
-from gala_worker.algorithms.updates.a2c import A2C
+from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.algorithms.updates.returns import compute_targets
 from gala_worker.environments import Transition, make_simulators
-from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model import PolicyNetwork, make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector, Hooks
 from gala_worker.rollout.rewards import ReturnStatistics, RewardNormalisation
@@ -79,7 +79,7 @@ def make(
     recurrent: bool = False,
     normalise: bool = False,
     record: bool = False,
-) -> tuple[Collector, ScriptedSimulators, ActorCritic]:
+) -> tuple[Collector, ScriptedSimulators, PolicyNetwork]:
     simulators = ScriptedSimulators()
     spec = Policy(normalize_observations=normalise, recurrent=recurrent)
     policy = make_policy(simulators.observation_space, simulators.action_space, spec, seed=1)

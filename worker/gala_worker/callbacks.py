@@ -24,7 +24,7 @@ import numpy as np
 
 from gala.errors import SimulatorError
 from gala.formats.worker_status import FinishRequest
-from gala_worker.algorithms.base import Algorithm
+from gala_worker.algorithms.base import Algorithm, StepKeeper
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode, Simulators
 from gala_worker.environments.pool.calls import DECLARATION
@@ -150,7 +150,8 @@ class Context:
     def _note_change(self) -> None:
         """Record that this callback may have changed the simulators' task."""
         self._parts.telemetry.is_task_changed = True
-        self._parts.algorithm.note_callback(self._callback, "simulators")
+        if isinstance(self._parts.algorithm, StepKeeper):
+            self._parts.algorithm.note_callback(self._callback, "simulators")
 
     def set_task(self, name: str) -> None:
         """Name the task that the simulators now have. GALA-SAC leaves out the steps that it made under other names.
@@ -160,7 +161,8 @@ class Context:
         """
         if not (isinstance(name, str) and len(name) <= MAX_NAME_LENGTH and name.isprintable()):
             raise ValueError(f"set_task: the name must be up to {MAX_NAME_LENGTH} characters of text, got {name!r:.80}")
-        self._parts.algorithm.set_task(name)
+        if isinstance(self._parts.algorithm, StepKeeper):
+            self._parts.algorithm.set_task(name)
 
     def snapshot(self) -> Predictor:
         """Return a frozen copy of the policy on the CPU, with the `predict` of `gala.load`: an opponent for self-play.

@@ -55,6 +55,8 @@ class Mode:
     """The measured share of the batch that is filled with steps. Absent agents and resets leave the rest empty."""
     reasons: tuple[str, ...] = ()
     """The cause of each fallback."""
+    device: str = ""
+    """The use of a GPU and of its graphs, with the cause of each fallback; empty on a CPU."""
 
     @property
     def is_interleaved(self) -> bool:
@@ -79,4 +81,6 @@ class Mode:
             self.mixing and f"mixing {self.mixing}, {'relay' if self.relay else 'no relay'}",
         ]
         reasons = f" ({'; '.join(self.reasons)})" if self.reasons else ""
-        return ", ".join(filter(None, parts)) + reasons + (f"; {self._true_batch}" if self.batch else "")
+        return "; ".join(
+            filter(None, (", ".join(filter(None, parts)) + reasons, str(self._true_batch or ""), self.device))
+        )

@@ -15,7 +15,7 @@ from gymnasium.vector import AutoresetMode, VectorEnv
 
 from collectors import build_collector
 from gala.spec import Environment, RunSpec
-from gala_worker.algorithms.updates.ppo import PPO
+from gala_worker.algorithms.ppo.rule import PPO
 from gala_worker.environments import Simulators, make_simulators
 from gala_worker.evaluation.evaluators import make_evaluator
 from gala_worker.model import make_policy

@@ -11,7 +11,7 @@ from unittest import mock
 def plain_path() -> Iterator[None]:
     """Make the collectors, caches, learners and optimisers that are created within the block use torch."""
     with (
-        mock.patch("gala_worker.model.numpy.numpy_mlp.is_supported", return_value=False),
+        mock.patch("gala_worker.backends.cpu.numpy_mlp.is_supported", return_value=False),
         mock.patch("gala_worker.algorithms.optimizers.rmsprop.SMALL", 0),
     ):
         yield

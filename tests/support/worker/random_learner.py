@@ -12,8 +12,9 @@ from gymnasium import spaces
 
 from collectors import build_collector
 from gala.spec import Hyperparameters, Policy
-from gala_worker.algorithms.updates.a2c import A2C, Update
-from gala_worker.algorithms.updates.ppo import PPO
+from gala_worker.algorithms.a2c.rule import A2C
+from gala_worker.algorithms.ppo.rule import PPO
+from gala_worker.algorithms.updates.result import Update
 from gala_worker.environments import Transition
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.model import make_policy

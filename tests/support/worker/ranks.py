@@ -13,11 +13,11 @@ from collectors import build_collector
 from gala.plan import RunPlan
 from gala.spec.mode import ModeFacts
 from gala_worker.algorithms.base import PolicySetup, Setup
-from gala_worker.algorithms.updates.a2c import Update
+from gala_worker.algorithms.updates.result import Update
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.state import Counters, capture, restore_training_state
 from gala_worker.environments import make_simulators
-from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model import PolicyNetwork, make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector, Stepper
 from gala_worker.system.network.loop_thread import LoopThread
@@ -35,7 +35,7 @@ class Agent:
         environment = run.spec.environment
         self.run = run
         self.simulators = make_simulators(environment, simulators or environment.simulators, threads=1)
-        self.policy: ActorCritic = make_policy(
+        self.policy: PolicyNetwork = make_policy(
             self.simulators.observation_space,
             self.simulators.action_space,
             run.spec.policy,

@@ -12,7 +12,7 @@ import torch
 from gymnasium import spaces
 from gymnasium.vector import AutoresetMode, SyncVectorEnv
 
-from gala_worker.algorithms.replay.sac.minibatch import Losses
+from gala_worker.algorithms.sac.minibatch import Losses
 
 with mock.patch.object(sys, "path", [str(Path(__file__).parents[3] / "benchmarks/shared"), *sys.path]):
     from virtual_run import VirtualRun

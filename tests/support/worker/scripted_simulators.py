@@ -10,7 +10,7 @@ import numpy as np
 
 from gala.spec import GalaRun, RunSpec, parse
 from gala_worker.environments import Episode, Transition
-from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model import PolicyNetwork, make_policy
 
 
 class Scripted:
@@ -79,7 +79,7 @@ class Scripted:
         pass
 
 
-def policy_for(simulators: Any, **options: Any) -> ActorCritic:
+def policy_for(simulators: Any, **options: Any) -> PolicyNetwork:
     return make_policy(simulators.observation_space, simulators.action_space, spec(**options).policy, seed=1).eval()
 
 

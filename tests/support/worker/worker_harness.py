@@ -14,7 +14,7 @@ from gala import names
 from gala.plan import Address, RunPlan, plan
 from gala.spec import parse
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
-from gala_worker.algorithms.updates.a2c import Update
+from gala_worker.algorithms.updates.result import Update
 from gala_worker.checkpointing.state import Counters
 from gala_worker.learner.worker import Worker
 from gala_worker.rollout import Stepper

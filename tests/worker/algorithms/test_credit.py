@@ -14,9 +14,9 @@ from gala import names
 from gala.spec import parse
 from gala.spec.batch import LEAST_CREDIT
 from gala.spec.mode import ModeFacts, choose_mode
-from gala_worker.algorithms.gala_ppo import RollingUpdate
-from gala_worker.algorithms.updates.ppo import PPO
-from gala_worker.algorithms.updates.window import split_rollout
+from gala_worker.algorithms.ppo.rolling import RollingUpdate
+from gala_worker.algorithms.ppo.rule import PPO
+from gala_worker.algorithms.ppo.window import split_rollout
 from gala_worker.environments import Transition
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState

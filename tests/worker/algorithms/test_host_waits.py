@@ -8,10 +8,10 @@ import torch
 import fake_cuda
 from collectors import build_collector
 from gala.spec import Environment, Hyperparameters, Policy
-from gala_worker.algorithms.gala_ppo import RollingUpdate
+from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.algorithms.optimizers.adam import Adam
-from gala_worker.algorithms.updates.a2c import A2C
-from gala_worker.algorithms.updates.ppo import PPO
+from gala_worker.algorithms.ppo.rolling import RollingUpdate
+from gala_worker.algorithms.ppo.rule import PPO
 from gala_worker.environments import make_simulators
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState

@@ -16,11 +16,11 @@ import torch
 from collectors import build_collector
 from gala.formats.mode import Batch
 from gala.spec import Environment, Hyperparameters, Policy
-from gala_worker.algorithms.gala_ppo import RollingUpdate
+from gala_worker.algorithms.ppo.rolling import RollingUpdate
+from gala_worker.algorithms.ppo.rule import PPO
+from gala_worker.algorithms.ppo.sequences import draw_minibatches
+from gala_worker.algorithms.ppo.window import Contents
 from gala_worker.algorithms.updates import torch_gradient
-from gala_worker.algorithms.updates.ppo import PPO
-from gala_worker.algorithms.updates.sequences import draw_minibatches
-from gala_worker.algorithms.updates.window import Contents
 from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.model import make_policy

@@ -11,7 +11,8 @@ import numpy as np
 import pytest
 import torch
 
-from gala_worker.algorithms.updates import numpy_gradient, returns
+from gala_worker.algorithms.updates import returns
+from gala_worker.backends.cpu import numpy_gradient
 from random_learner import ACTIONS, VECTOR, Learner
 
 
@@ -57,7 +58,7 @@ def test_rollouts_gradients_and_updates_equal_those_of_torch(algorithm: str, act
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("actions", ["masked", "continuous"])
 def test_the_form_for_large_batches_equals_torch_too(actions: str, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("gala_worker.model.numpy.numpy_mlp._MIN_LARGE_LAYER", 0)
+    monkeypatch.setattr("gala_worker.backends.cpu.numpy_mlp._MIN_LARGE_LAYER", 0)
     test_rollouts_gradients_and_updates_equal_those_of_torch("PPO", actions, seed)
 
 

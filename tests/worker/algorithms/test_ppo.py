@@ -15,6 +15,12 @@ from collectors import build_collector
 from dummy_transitions import assert_dummies_do_not_matter
 from gala.spec import GalaRun, Hyperparameters, Policy, parse
 from gala_worker.algorithms.optimizers.outer_momentum import OuterMomentum
+from gala_worker.algorithms.ppo.rule import (
+    ADAPTIVE_RATES,
+    MAX_UPDATE_KL,
+    PPO,
+    adapt_learning_rate,
+)
 from gala_worker.algorithms.updates.losses import (
     A2CLoss,
     a2c_loss,
@@ -22,15 +28,9 @@ from gala_worker.algorithms.updates.losses import (
     measure_divergence,
     normalise_advantages,
 )
-from gala_worker.algorithms.updates.ppo import (
-    ADAPTIVE_RATES,
-    MAX_UPDATE_KL,
-    PPO,
-    adapt_learning_rate,
-)
 from gala_worker.algorithms.updates.returns import compute_targets
 from gala_worker.environments import make_simulators
-from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model import PolicyNetwork, make_policy
 from gala_worker.model.batch import forward_batch
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Rollout
@@ -150,7 +150,7 @@ class Learner:
 
         self.hyper = hyperparameters(**changes)
         self.simulators = make_simulators(Environment(id="CartPole-v1"), simulators)
-        self.policy: ActorCritic = make_policy(
+        self.policy: PolicyNetwork = make_policy(
             self.simulators.observation_space,
             self.simulators.action_space,
             Policy(recurrent=recurrent, normalizeObservations=False),

@@ -16,8 +16,8 @@ from torch import Tensor
 
 from collectors import build_collector
 from gala.spec import Hyperparameters, Policy
-from gala_worker.algorithms.updates.a2c import A2C
-from gala_worker.algorithms.updates.ppo import PPO
+from gala_worker.algorithms.a2c.rule import A2C
+from gala_worker.algorithms.ppo.rule import PPO
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from toy_environments import Make

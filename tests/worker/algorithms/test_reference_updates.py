@@ -14,7 +14,7 @@ import torch
 
 from gala_worker.algorithms.optimizers.momentum import SlowMomentum
 from gala_worker.algorithms.optimizers.outer_momentum import OuterMomentum
-from gala_worker.algorithms.updates import ppo
+from gala_worker.algorithms.ppo import rule as ppo
 from random_learner import VECTOR, Learner
 
 REFERENCE_FILE = Path(__file__).with_name("reference_updates.json")

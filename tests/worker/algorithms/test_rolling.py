@@ -9,10 +9,10 @@ import pytest
 import torch
 
 from gala.spec import Hyperparameters
-from gala_worker.algorithms.gala_ppo import RollingUpdate
-from gala_worker.algorithms.updates.rate_factor import MAX_RATE_FACTOR, adapt_rate_factor, choose_nominal_factor
+from gala_worker.algorithms.ppo.rate_factor import MAX_RATE_FACTOR, adapt_rate_factor, choose_nominal_factor
+from gala_worker.algorithms.ppo.rolling import RollingUpdate
+from gala_worker.algorithms.ppo.window import Window, split_rollout
 from gala_worker.algorithms.updates.returns import compute_targets
-from gala_worker.algorithms.updates.window import Window, split_rollout
 from gala_worker.model.batch import forward_batch
 from gala_worker.rollout import Hooks
 from random_learner import ACTIONS, VECTOR, Learner

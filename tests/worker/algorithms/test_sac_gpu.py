@@ -11,7 +11,7 @@ import fake_cuda
 import sac_cases
 from gala.report.read import read_run
 from gala.spec import Policy
-from gala_worker.algorithms.replay.sac.step import SAC
+from gala_worker.algorithms.sac.step import SAC
 from gala_worker.gpu_check import model_checks
 from gala_worker.model import make_policy
 from gpu_process import on_fake_gpu, on_gpu

@@ -7,7 +7,7 @@ import pytest
 import torch
 
 from gala.formats.notices import Kind
-from gala_worker.algorithms.updates.centre import RunningCentre
+from gala_worker.algorithms.ppo.centre import RunningCentre
 from gala_worker.system.notices import Channel
 from gala_worker.training.checks.base import Training
 from gala_worker.training.checks.batch_check import BatchFillCheck

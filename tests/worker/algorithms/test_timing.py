@@ -15,9 +15,9 @@ import torch
 from collectors import build_collector
 from doubles.simulators import VirtualSimulators
 from gala.spec import Hyperparameters, Policy
-from gala_worker.algorithms.gala_ppo import RollingUpdate
-from gala_worker.algorithms.updates.gradient import Terms
-from gala_worker.algorithms.updates.ppo import PPO
+from gala_worker.algorithms.ppo.gradient import Terms
+from gala_worker.algorithms.ppo.rolling import RollingUpdate
+from gala_worker.algorithms.ppo.rule import PPO
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout.rewards import ReturnStatistics, RewardNormalisation

@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 
 from gala_worker.algorithms.optimizers.adam import STEPS
-from gala_worker.algorithms.updates import rate_factor
-from gala_worker.algorithms.updates.gradient import Terms
+from gala_worker.algorithms.ppo import rate_factor
+from gala_worker.algorithms.ppo.gradient import Terms
 from gala_worker.evaluation.episodes import evaluate, make_evaluation_simulators
 
 pytestmark = pytest.mark.slow

@@ -11,10 +11,10 @@ from gymnasium import spaces
 from collectors import build_collector
 from gala.errors import SimulatorError
 from gala.spec import Environment, Hyperparameters, Policy
-from gala_worker.algorithms.gala_ppo import RollingUpdate
-from gala_worker.algorithms.updates.credit import CreditGuard
-from gala_worker.algorithms.updates.ppo import PPO
-from gala_worker.algorithms.updates.window import Window
+from gala_worker.algorithms.ppo.credit import CreditGuard
+from gala_worker.algorithms.ppo.rolling import RollingUpdate
+from gala_worker.algorithms.ppo.rule import PPO
+from gala_worker.algorithms.ppo.window import Window
 from gala_worker.environments import make_simulators
 from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.simulators import PooledSimulators

@@ -14,13 +14,13 @@ from torch import nn
 
 from gala import scores
 from gala.spec import Environment
+from gala_worker.backends.cpu.cache.convolution import ConvolutionCache
 from gala_worker.environments import Transition, make_simulators
 from gala_worker.evaluation.checks import loops
 from gala_worker.evaluation.episodes import EvaluationInterrupted, evaluate
 from gala_worker.evaluation.model_player import CACHE_STEPS
 from gala_worker.evaluation.results.progress import EvaluationProgress
 from gala_worker.evaluation.results.result import EvaluationResult
-from gala_worker.model.cache.convolution import ConvolutionCache
 from scripted_simulators import Scripted, policy_for, spec
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")

@@ -10,7 +10,7 @@ import pytest
 
 from doubles.fleet import Fleet, small_plan
 from gala.spec.gossip import DEFAULT_BYTES_PER_SECOND
-from gala_worker.algorithms.updates.rate_factor import MIN_CONTRIBUTORS
+from gala_worker.algorithms.ring import MIN_CONTRIBUTORS
 from gala_worker.gossip.history import History
 from running_fleet import use_window
 

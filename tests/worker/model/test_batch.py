@@ -11,7 +11,8 @@ from gymnasium import spaces
 from torch import Tensor
 
 from gala.spec import Policy
-from gala_worker.model import ActivationCache, ActorCritic, make_policy
+from gala_worker.backends.cpu.cache.rollout import ActivationCache
+from gala_worker.model import PolicyNetwork, make_policy
 from gala_worker.model.batch import forward_batch
 from gala_worker.model.flat import FlatState
 from images_and_vectors import BOTH, observe
@@ -34,7 +35,7 @@ POLICIES = pytest.mark.parametrize(
 TYPES = pytest.mark.parametrize("compute_type", [torch.float32, torch.bfloat16], ids=["float32", "bfloat16"])
 
 
-def build(space: spaces.Box, *, recurrent: bool, actions: str = "discrete") -> tuple[ActorCritic, FlatState]:
+def build(space: spaces.Box, *, recurrent: bool, actions: str = "discrete") -> tuple[PolicyNetwork, FlatState]:
     policy = make_policy(space, ACTIONS[actions], Policy(recurrent=recurrent), seed=1)
     with torch.no_grad():
         torch.nn.init.orthogonal_(policy.policy_head.weight, generator=torch.Generator().manual_seed(2))

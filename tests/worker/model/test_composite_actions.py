@@ -12,13 +12,13 @@ from torch import distributions
 from batched_environments import describe, make_collector
 from gala.errors import SimulatorError
 from gala.spec import Policy
+from gala_worker.backends.cpu import numpy_mlp
 from gala_worker.environments import make_simulators
 from gala_worker.environments.check import sample_actions
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.masks import MaskChecker
 from gala_worker.environments.spaces.tensors import DeviceAdapter, map_leaves, select_action
 from gala_worker.model import make_policy
-from gala_worker.model.numpy import numpy_mlp
 
 VECTOR = spaces.Box(-1, 1, (3,))
 MIXED = spaces.Dict(

@@ -17,9 +17,10 @@ from ended_run import make_plan
 from gala.errors import SpecError, UsageError
 from gala.spec import Policy
 from gala_worker import export
+from gala_worker.backends.cpu.cache.rollout import ActivationCache
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.observations import remove_keys
-from gala_worker.model import ActivationCache, make_policy
+from gala_worker.model import make_policy
 from gala_worker.model.actor import extract_actor
 from gala_worker.model.batch import forward_batch
 from network_cases import BIT, Hidden, model_of, play, train

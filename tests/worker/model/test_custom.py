@@ -14,7 +14,8 @@ from torch import nn
 
 from gala.errors import SimulatorError, SpecError
 from gala.spec import Policy
-from gala_worker.model import ActivationCache, ActorCritic, make_policy
+from gala_worker.backends.cpu.cache.rollout import ActivationCache
+from gala_worker.model import PolicyNetwork, make_policy
 from gala_worker.model.batch import forward_batch
 from gala_worker.model.flat import FlatState
 
@@ -101,7 +102,7 @@ def nets(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "mynets", SimpleNamespace(__file__="mynets.py", **functions))  # type: ignore[arg-type]
 
 
-def build(space: spaces.Box, network: str, **policy: Any) -> ActorCritic:
+def build(space: spaces.Box, network: str, **policy: Any) -> PolicyNetwork:
     return make_policy(space, spaces.Discrete(2), Policy(network=f"mynets:{network}", **policy), seed=1)
 
 

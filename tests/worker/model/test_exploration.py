@@ -13,8 +13,8 @@ from torch import nn
 import gala
 from gala.errors import SpecError
 from gala.spec import Policy
+from gala_worker.backends.cpu.cache.rollout import ActivationCache
 from gala_worker.model import make_policy
-from gala_worker.model.cache.rollout import ActivationCache
 from gala_worker.model.onnx_export import make_onnx, to_bytes
 from network_cases import Swing, events, last_mean_return, play, train
 

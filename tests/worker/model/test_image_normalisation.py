@@ -15,10 +15,11 @@ from torch import Tensor
 from gala import names
 from gala.errors import UsageError
 from gala.spec import Policy, RunSpec, parse
+from gala_worker.backends.cpu.cache.rollout import ActivationCache
+from gala_worker.backends.cpu.cache.sparse_trunk import SparseTrunk
 from gala_worker.checkpointing.model_file import StoredModel, load_model, load_pretrained, save_model
 from gala_worker.environments.vector import VectorSimulators
-from gala_worker.model import ActivationCache, make_policy
-from gala_worker.model.cache.sparse_trunk import SparseTrunk
+from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.model.normalisation.images import ImageNormalisation, measure_statistics
 from gala_worker.system.hardware import processor

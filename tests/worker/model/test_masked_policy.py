@@ -11,8 +11,9 @@ from torch import nn
 
 from gala.errors import SimulatorError
 from gala.spec import Policy
+from gala_worker.backends.cpu.cache.rollout import ActivationCache
 from gala_worker.environments.spaces.packing import MaskedSpace, PackedSpace
-from gala_worker.model import ActivationCache, make_policy
+from gala_worker.model import make_policy
 from gala_worker.model.batch import forward_batch
 from gala_worker.model.distributions import MASKED_LOGIT, make_distribution, mask_logits
 

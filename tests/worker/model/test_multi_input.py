@@ -17,10 +17,10 @@ from hypothesis import strategies as st
 import signposts
 from collectors import build_collector
 from gala.spec import Hyperparameters, Policy
-from gala_worker.algorithms.updates.ppo import PPO
+from gala_worker.algorithms.ppo.rule import PPO
 from gala_worker.environments import Simulators
 from gala_worker.environments.spaces.packing import PackedSpace
-from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model import PolicyNetwork, make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.multi_input import PackedReader
 from gala_worker.rollout import Collector
@@ -56,7 +56,7 @@ def test_packed_observations_survive_a_round_trip(parts: dict[str, Any], batch: 
         assert sum(image.numel() for image in seen) + numbers.numel() == sum(part.size for part in shown.values())
 
 
-def collector_of(simulators: Simulators, steps: int) -> tuple[Collector, ActorCritic]:
+def collector_of(simulators: Simulators, steps: int) -> tuple[Collector, PolicyNetwork]:
     policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=1)
     collector = build_collector(
         simulators,

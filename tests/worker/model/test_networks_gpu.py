@@ -5,7 +5,7 @@ import torch
 
 from collectors import build_collector
 from gala.spec import Environment, Hyperparameters, Policy
-from gala_worker.algorithms.updates.a2c import A2C
+from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.checkpointing.state import Counters, capture, restore
 from gala_worker.environments import make_simulators
 from gala_worker.model import make_policy

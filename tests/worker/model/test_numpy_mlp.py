@@ -10,11 +10,12 @@ import torch
 from gymnasium import spaces
 
 from gala.spec import Policy
+from gala_worker.backends.cpu.cache.rollout import ActivationCache
+from gala_worker.backends.cpu.numpy_mlp import is_supported, multiply
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.packing import MaskedSpace
-from gala_worker.model import ActivationCache, ActorCritic, make_policy
+from gala_worker.model import ActorCritic, make_policy
 from gala_worker.model.flat import FlatState
-from gala_worker.model.numpy.numpy_mlp import is_supported, multiply
 
 VECTOR = spaces.Box(-1, 1, (4,), np.float32)
 

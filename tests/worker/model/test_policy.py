@@ -14,7 +14,7 @@ from torch.nn import functional
 
 from gala.errors import SimulatorError, SpecError
 from gala.spec import Policy
-from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model import PolicyNetwork, make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.multi_input import MultiInputTrunk
 from gala_worker.model.networks.network import Mlp, Nature32, to_patches
@@ -26,7 +26,7 @@ ACTIONS = spaces.Discrete(6)
 BATCH = 3
 
 
-def build(observations: spaces.Space = ATARI, actions: spaces.Space = ACTIONS, **policy: Any) -> ActorCritic:
+def build(observations: spaces.Space = ATARI, actions: spaces.Space = ACTIONS, **policy: Any) -> PolicyNetwork:
     return make_policy(observations, actions, Policy(**policy), seed=1)
 
 
@@ -35,7 +35,7 @@ def batch_of(space: spaces.Box, seed: int = 0) -> torch.Tensor:
     return torch.from_numpy(np.stack([space.sample() for _ in range(BATCH)]))
 
 
-def plain_nature(policy: ActorCritic, images: torch.Tensor) -> torch.Tensor:
+def plain_nature(policy: PolicyNetwork, images: torch.Tensor) -> torch.Tensor:
     """Compute the textbook trunk: scaled pixels, an 8x8 convolution, and the last map flattened as H, W, C."""
     trunk = policy.trunk
     assert isinstance(trunk, Nature32)

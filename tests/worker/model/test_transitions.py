@@ -8,7 +8,7 @@ import torch
 
 from batched_environments import describe, make_collector
 from gala.spec import Hyperparameters, Policy, RunSpec
-from gala_worker.algorithms.updates.window import Window
+from gala_worker.algorithms.ppo.window import Window
 from gala_worker.environments import make_simulators
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.model import make_policy

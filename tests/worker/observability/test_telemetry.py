@@ -5,8 +5,8 @@ import torch
 
 from gala.formats.worker_status import WorkerStatus
 from gala_worker.algorithms.optimizers.rmsprop import Step
-from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.algorithms.updates.losses import A2CLoss
+from gala_worker.algorithms.updates.result import Update
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode
 from gala_worker.observability.telemetry import Telemetry

@@ -14,10 +14,11 @@ from collectors import build_collector
 from doubles.fleet import small_plan
 from doubles.network import MemoryNetwork
 from gala.spec import Environment, Hyperparameters, Policy
-from gala_worker.algorithms.updates.a2c import A2C
+from gala_worker.algorithms.a2c.rule import A2C
+from gala_worker.backends.cpu.cache.rollout import ActivationCache
 from gala_worker.environments import make_simulators
 from gala_worker.gossip.peer import GossipPeer
-from gala_worker.model import ActivationCache, make_policy
+from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.system.hardware.device import choose_device, configure_torch, current_selection
 from gala_worker.training.agent import Agent

@@ -11,8 +11,8 @@ from gymnasium import spaces
 from gala.errors import SimulatorError
 from gala.plan import plan
 from gala.spec import parse
-from gala_worker.algorithms.updates.a2c import A2C
-from gala_worker.algorithms.updates.ppo import PPO
+from gala_worker.algorithms.a2c.rule import A2C
+from gala_worker.algorithms.ppo.rule import PPO
 from gala_worker.learner.worker import Worker
 from gala_worker.rollout.rewards import ReturnStatistics, configure_rewards
 from gala_worker.system.config import WorkerConfig

@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar, Final, Literal, Protocol
 
@@ -26,13 +26,13 @@ from gala.formats.mode import Mode
 from gala.plan import LearnerPlan, RunPlan
 from gala.spec import RunSpec
 from gala.spec.mode import Marks, ModeFacts, choose_mode
-from gala_worker.algorithms.batch_watch import BatchWatch
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode
-from gala_worker.model import ActorCritic
+from gala_worker.model import PolicyNetwork
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector, Consumer, Stepper
 from gala_worker.rollout.rewards import configure_rewards
+from gala_worker.system.hardware.backend import Backend
 from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.system.user_code.source_hashes import SourceHashes
 from gala_worker.transport.grpc.tls import MutualTls
@@ -76,12 +76,11 @@ class Setup:
 class PolicySetup:
     """The policy and its settings, for algorithms that act in simulators."""
 
-    policy: ActorCritic
+    policy: PolicyNetwork
     """Its parameters are views into `Setup.flat`."""
     observation_space: gymnasium.Space[Any]
     """The observation space of one simulator, as `policy` receives it."""
-    compute_type: torch.dtype
-    """The precision of the trunks: float32 or bfloat16."""
+    backend: Backend
     num_rows: int
     """B. It is not `spec.environment.simulators` in a game of several agents, where each agent has a row."""
     spec: RunSpec
@@ -128,40 +127,15 @@ class Algorithm(ABC):
         self.plan = setup.plan
         self.consumer: Consumer | None = None
         """The collector or step reader of the transitions. None before `begin`, and on ranks that do not act."""
-        self.batch_watch: BatchWatch | None = None
-        self.decide_mode(None)
+        self.facts = setup.traits
+        """Those that the mode follows. After a change, call `decide_mode`."""
+        self.began: Marks | None = None
+        """The marks with which a resumed run began. Likewise."""
+        self.decide_mode()
 
-    def decide_mode(self, began: Marks | None) -> None:
-        """Decide the mode for the present plan, in a run that is new or `began` with these marks."""
-        traits = replace(self.setup.traits, seen=self.batch_watch.seen) if self.batch_watch else self.setup.traits
-        self._began, self.decision = began, choose_mode(self.plan.spec, traits, began)
-
-    def make_collector(self, stepper: Stepper | None, spec: RunSpec, counters: Counters) -> Collector:
-        """Make a collector the `consumer`. If the learners share a batch, the mode follows its rewards and episodes."""
-        assert stepper is not None
-        hyper, (clips, normalisation) = spec.hyperparameters, configure_rewards(spec, counters.return_statistics)
-        if (batch := self.mode.batch) is not None:
-            self.batch_watch = BatchWatch(
-                len(stepper.columns), batch.horizon, self._decide_again, lambda: self.plan.spec
-            )
-        collector = self.consumer = Collector(
-            stepper,
-            clip_rewards=clips,
-            discount=hyper.discount,
-            normalise_rewards=normalisation,
-            reward_range=None if hyper.reward_range is None else hyper.reward_bounds,
-            max_reward=self.max_reward,
-            trace=None if ALGORITHMS[spec.algorithm].update == "V-trace" else hyper.trace,
-            on_steps=None if self.batch_watch is None else self.batch_watch.add_steps,
-        )
-        return collector
-
-    def _decide_again(self) -> None:
-        self.decide_mode(self._began)
-
-    def set_acting_share(self, share: float) -> None:
-        """Show this `Mode.acting_share` until the mode is next decided."""
-        self.decision = self.decision._replace(mode=replace(self.mode, acting_share=share))
+    def decide_mode(self) -> None:
+        """Decide the mode for the present plan."""
+        self.decision = choose_mode(self.plan.spec, self.facts, self.began)
 
     @property
     def mode(self) -> Mode:
@@ -170,7 +144,7 @@ class Algorithm(ABC):
 
     @property
     def records(self) -> bool:
-        """Whether rollouts must keep their observations: `Stepper(record=True)`. A2C reuses activations."""
+        """Whether rollouts must keep their observations: `Stepper(record=True)`. A2C may reuse activations."""
         return ALGORITHMS[self.plan.spec.algorithm].update != "A2C"
 
     @property
@@ -241,19 +215,10 @@ class Algorithm(ABC):
     def set_plan(self, plan: RunPlan) -> None:
         """Switch to a plan of a newer epoch that still includes this rank."""
         self.plan = plan
-        self._decide_again()
-
-    def note_callback(self, callback: str, changes: Literal["simulators", "rewards"]) -> None:  # noqa: B027 optional
-        """Note that the steps depend on a callback's code and kwargs. It may come before `begin`."""
-
-    def set_task(self, task: str) -> None:  # noqa: B027 only stored steps outlast their task
-        """Name the simulators' task. It may come before `begin`."""
+        self.decide_mode()
 
     def refresh_progress(self) -> None:  # noqa: B027 only gossip learners hear of progress between their updates
         """Bring the counters up to date with the other ranks' steps, also during a rollout."""
-
-    def before_checkpoint(self) -> None:  # noqa: B027 only a replay buffer is stored beside the checkpoints
-        """Store what a checkpoint does not hold. Raises: CheckpointError if that fails."""
 
     def on_saved(self) -> None:  # noqa: B027 an optional hook
         """React to the last checkpoint and, at the end of the run, the final model being on disk.
@@ -279,3 +244,35 @@ class Algorithm(ABC):
     def fraction_done(self, counters: Counters) -> float:
         """Return the fraction of the run's total steps that is done, in [0, 1]. It drives the schedules."""
         return min(1.0, counters.global_steps / self.plan.spec.total_steps)
+
+
+class StepKeeper(ABC):
+    """An algorithm whose steps outlast its updates and its process. The first two calls may come before `begin`."""
+
+    @abstractmethod
+    def note_callback(self, callback: str, changes: Literal["simulators", "rewards"]) -> None:
+        """Note that the steps depend on a callback's code and kwargs."""
+
+    @abstractmethod
+    def set_task(self, task: str) -> None:
+        """Name the simulators' task."""
+
+    @abstractmethod
+    def before_checkpoint(self) -> None:
+        """Store the steps, which a checkpoint does not hold. Raises: CheckpointError if that fails."""
+
+
+def make_collector(algorithm: Algorithm, stepper: Stepper | None, spec: RunSpec, counters: Counters) -> Collector:
+    """Make a collector the `consumer` of an algorithm that learns from rollouts."""
+    assert stepper is not None
+    hyper, (clips, normalisation) = spec.hyperparameters, configure_rewards(spec, counters.return_statistics)
+    collector = algorithm.consumer = Collector(
+        stepper,
+        clip_rewards=clips,
+        discount=hyper.discount,
+        normalise_rewards=normalisation,
+        reward_range=None if hyper.reward_range is None else hyper.reward_bounds,
+        max_reward=algorithm.max_reward,
+        trace=None if ALGORITHMS[spec.algorithm].update == "V-trace" else hyper.trace,
+    )
+    return collector

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from typing import Any, Protocol
 
 import torch
 from torch import Tensor
 
 from gala.spec.mode import Marks
-from gala_worker.algorithms.base import PolicySetup, Setup
+from gala_worker.algorithms.base import PolicySetup, Setup, make_collector
 from gala_worker.algorithms.gossiping import GossipAlgorithm
-from gala_worker.algorithms.updates.a2c import A2C
-from gala_worker.algorithms.updates.ppo import PPO
+from gala_worker.algorithms.optimizers.adam import Adam
+from gala_worker.algorithms.optimizers.rmsprop import RMSprop
+from gala_worker.algorithms.updates.scales import RunningScales
 from gala_worker.checkpointing.checkpoint import INDEPENDENT_SIMULATORS, ROLLING_WINDOW
 from gala_worker.checkpointing.state import Counters
 from gala_worker.rollout import Stepper
@@ -20,7 +22,18 @@ from gala_worker.rollout import Stepper
 log = logging.getLogger(__name__)
 
 
-class OnPolicyLearner[Rule: A2C | PPO](GossipAlgorithm):
+class RolloutRule(Protocol):
+    """The stored parts of `A2C` and `PPO`."""
+
+    momentum: Any
+    scales: RunningScales
+
+    @property
+    def optimizer(self) -> Adam | RMSprop:
+        """Its `state` is that of a checkpoint."""
+
+
+class OnPolicyLearner[Rule: RolloutRule](GossipAlgorithm):
     """A gossip actor-learner whose update rule takes rollouts. Subclasses implement `learn`."""
 
     def __init__(self, setup: Setup, acting: PolicySetup, rule: Rule) -> None:
@@ -28,7 +41,7 @@ class OnPolicyLearner[Rule: A2C | PPO](GossipAlgorithm):
         self._spec, self._rule = acting.spec, rule
 
     def begin(self, stepper: Stepper | None, counters: Counters) -> None:
-        self._collector = self.make_collector(stepper, self._spec, counters)
+        self._collector = make_collector(self, stepper, self._spec, counters)
         super().begin(stepper, counters)
 
     @property
@@ -45,7 +58,8 @@ class OnPolicyLearner[Rule: A2C | PPO](GossipAlgorithm):
 
     def resume(self, tensors: Mapping[str, Tensor]) -> None:
         """Keep the mode and the momentum that the run began with, unless its spec sets them."""
-        self.decide_mode(Marks(window=ROLLING_WINDOW in tensors, independent=INDEPENDENT_SIMULATORS in tensors))
+        self.began = Marks(window=ROLLING_WINDOW in tensors, independent=INDEPENDENT_SIMULATORS in tensors)
+        self.decide_mode()
         self._rule.scales.resume(tensors)
         added = self._rule.momentum
         if added is None or added.resume(tensors) or ROLLING_WINDOW in tensors:  # momentum may replace the window

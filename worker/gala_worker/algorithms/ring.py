@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import time
 from contextlib import nullcontext
 from functools import partial
@@ -11,7 +12,6 @@ from typing import Any, Final
 from gala_worker.algorithms.base import WAIT_SECONDS, Setup
 from gala_worker.algorithms.catch_up import CatchUp
 from gala_worker.algorithms.progress import Progress
-from gala_worker.algorithms.updates.rate_factor import MIN_CONTRIBUTORS
 from gala_worker.checkpointing.state import Counters
 from gala_worker.gossip.pacing import ExchangePacer
 from gala_worker.gossip.peer import GossipPeer
@@ -25,6 +25,9 @@ START_BARRIER_SECONDS: Final = 120.0
 CAUGHT_UP_MIXES: Final = 5
 """A learner that falls far behind again within this many mixes of fetching a neighbour's state takes only its
 parameters. Repeated transfers of a large state would take a slow link from the messages."""
+MIN_CONTRIBUTORS: Final = math.sqrt(2)
+"""The least `Ring.num_contributors` in a run of several learners, however slow. With whole rollouts, outer momentum
+multiplies two learners' displacements by this factor, and the window must not learn less than they do."""
 CONTRIBUTORS_DECAY: Final = 0.8
 """The share of the number of contributors that an update leaves. Another learner's steps arrive unevenly."""
 

@@ -57,6 +57,15 @@ class InfoTally:
         self._extremes = {key: np.full((2, num), np.nan) for key in self._limited_keys}
         """By key, the highest of the negated values and of the values [2, B]."""
 
+    def select(self, infos: Any) -> Any:
+        """Return the entries of one step's `infos` that the other methods may read."""
+        if not isinstance(infos, Mapping):
+            return infos
+        keys = (*self._last_keys, *self._sum_keys, *self._mean_keys, *self._limited_keys)
+        paths = {*keys, *(key[:index] for key in keys for index, each in enumerate(key) if each in "/.")}
+        kept = {name: each for name, each in infos.items() if name in paths or str(name).removeprefix("_") in paths}
+        return kept | ({"final_info": self.select(infos["final_info"])} if "final_info" in infos else {})
+
     def restart(self) -> None:
         """Discard the episodes in progress."""
         self._totals.clear()

@@ -43,12 +43,14 @@ from gala_worker.environments.spaces.actions import count_mask_flags
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.masks import MASK_KEY, Masks
 from gala_worker.environments.spaces.rewards import narrow_rewards
-from gala_worker.environments.spaces.tensors import DeviceAdapter, find_device, map_leaves, to_host, upload
+from gala_worker.environments.spaces.tensors import DeviceAdapter, find_device, map_leaves, to_host
+from gala_worker.system.hardware.transfer import upload
 from gala_worker.system.lifecycle import stop_signals
 from gala_worker.system.notices import notify
 from gala_worker.system.user_code.user_modules import disable_jax_preallocation
 
 if TYPE_CHECKING:
+    import torch
     from torch import Tensor
 
 
@@ -215,6 +217,9 @@ class VectorSimulators:
     def _step_once(self, actions: Any) -> Transition:
         results = self._require_env().step(actions)
         stop_signals.protect(SIGNAL_SECONDS)
+        return self._finish(results)
+
+    def _finish(self, results: tuple[Any, ...]) -> Transition:
         finish = self._finish_games_step if GAMES_KEY in results[-1] else self._finish_step
         step = (self._finish_same_step if self._resets_at_once else finish)(*results)
         if self._last_adapter is not None and len(rows := np.flatnonzero(step.terminated | step.truncated)):
@@ -251,14 +256,14 @@ class VectorSimulators:
         device = self._env.vector.tensor_device if isinstance(self._env, SafeVectorEnv) else None
         return device is not None and device.type != "cpu"
 
-    def prepare_device_steps(self, first_rows: Observations) -> bool:
-        """Return whether `step_on_device` can be used: the environment's tensors are on a GPU, and can stay there.
+    def prepare_device_steps(self, first_rows: Observations, device: torch.device) -> bool:
+        """Return whether `step_on_device` can be used: the environment's tensors are on a GPU, like the learner's.
 
         Args:
             first_rows: the result of `reset`, which must have been the last call.
         """
         env = self._require_env()
-        if not isinstance(env, SafeVectorEnv) or not self.returns_gpu_tensors:
+        if not isinstance(env, SafeVectorEnv) or not self.returns_gpu_tensors or device.type == "cpu":
             return False
         if DeviceAdapter.supports(self.adapter.observation_space, env.single_action_space):
             adapter = DeviceAdapter(self._id, self.adapter.observation_space, env.single_action_space)
@@ -279,6 +284,25 @@ class VectorSimulators:
         """Do what `step` does, with actions within their bounds. The observations in the result are tensors."""
         assert self._device_adapter is not None
         return self._step(self._device_adapter.convert_actions(actions))
+
+    @property
+    def can_queue(self) -> bool:
+        """Whether `queue_step` can replace `step_on_device`. Dummy steps and controllers need the flags at once."""
+        return type(self._env) is SafeVectorEnv and self._resets_at_once
+
+    def queue_step(self, actions: Tensor) -> tuple[Tensor, Any, Any]:
+        """Step without a wait. Return the policy's rows, and the environment's terminations and truncations."""
+        assert self._device_adapter is not None
+        assert isinstance(self._env, SafeVectorEnv)
+        observations, terminated, truncated = self._env.queue_step(self._device_adapter.convert_actions(actions))
+        stop_signals.protect(SIGNAL_SECONDS)
+        return self._device_adapter.convert_observations(observations, self.num_simulators), terminated, truncated
+
+    def finish_steps(self, further: Any = ()) -> tuple[list[Transition], list[npt.NDArray[Any]]]:
+        """Wait once. Return the queued steps, which have no observations, and the tensors `further` as arrays."""
+        assert isinstance(self._env, SafeVectorEnv)
+        steps, further = self._env.finish_steps(further)
+        return list(map(self._finish, steps)), list(further)
 
     def _finish_step(
         self, observations: Any, rewards: Any, terminated: Flags, truncated: Flags, infos: Infos
@@ -326,6 +350,8 @@ class VectorSimulators:
 
     def _convert(self, observations: Any, num: int, masks: Masks | None, terminated: Flags | None) -> Any:
         """Return the policy's rows for `num` observations. Only `step_on_device` passes tensors on."""
+        if observations is None and self.can_queue:
+            return None
         if self._device_adapter is not None and find_device(observations) is not None:
             return self._device_adapter.convert_observations(observations, num, terminated)
         return self.adapter.convert_observations(observations, masks, terminated)

@@ -28,7 +28,7 @@ from gala_worker.evaluation.model_player import ModelPlayer
 from gala_worker.evaluation.results.outcomes import CONTROLLER, MODEL, PlayedEpisode, Who
 from gala_worker.evaluation.results.progress import EvaluationProgress, ProgressCallback
 from gala_worker.evaluation.results.result import EvaluationResult, Mode
-from gala_worker.model import ActorCritic
+from gala_worker.model import PolicyNetwork
 from gala_worker.model.policy import make_run_policy
 
 log = logging.getLogger(__name__)
@@ -44,7 +44,7 @@ class EvaluationInterrupted(Exception):
 
 
 @torch.inference_mode(False)  # a user may create a `Player` in it, where a network's trial cannot be checked
-def make_evaluation_policy(spec: RunSpec, simulators: Simulators) -> ActorCritic:
+def make_evaluation_policy(spec: RunSpec, simulators: Simulators) -> PolicyNetwork:
     """Build the run's policy in evaluation mode. The caller loads its parameters."""
     return make_run_policy(spec, simulators.observation_space, simulators.action_space).eval()
 
@@ -73,7 +73,7 @@ def count_simulators(episodes: int) -> int:
 
 
 def evaluate(
-    policy: ActorCritic,
+    policy: PolicyNetwork,
     simulators: Simulators,
     *,
     environment_id: str,

@@ -9,13 +9,14 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from gala_worker.backends.cpu.actors import make_forward
 from gala_worker.environments import Simulators
 from gala_worker.environments.base import Flags, Observations
 from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.evaluation.checks.batch_dependence import BatchCheck, act_singly
 from gala_worker.evaluation.results.result import Mode
-from gala_worker.model import ActivationCache, ActorCritic
+from gala_worker.model import PolicyNetwork
 from gala_worker.system.user_code.seeding import derive_action_seed
 
 CACHE_STEPS: Final = 16
@@ -27,7 +28,7 @@ class ModelPlayer:
 
     def __init__(
         self,
-        policy: ActorCritic,
+        policy: PolicyNetwork,
         simulators: Simulators,
         mode: Mode,
         seed: int,
@@ -40,7 +41,7 @@ class ModelPlayer:
         # Other environments keep the plain seed, with which stored models have their recorded scores.
         may_share = isinstance(simulators, VectorSimulators | RemoteSimulator) and simulators.may_use_torch_seed(seed)
         self._generator = torch.Generator(policy.device).manual_seed(derive_action_seed(seed) if may_share else seed)
-        self._cache = ActivationCache(policy, CACHE_STEPS, simulators.num_simulators, replays=False)
+        self._cache = make_forward(policy, simulators.num_simulators)
         self._state, self._steps = policy.initial_state(simulators.num_simulators), 0
         self._active: Tensor | None = None
         self._blocked = np.zeros(simulators.num_simulators, np.bool_)

@@ -17,7 +17,7 @@ from gala_worker.environments.rendering import Frame, make_rendered_simulator
 from gala_worker.evaluation.episodes import EvaluationInterrupted, evaluate
 from gala_worker.evaluation.results.progress import EvaluationProgress
 from gala_worker.evaluation.results.result import EvaluationResult, Mode
-from gala_worker.model import ActorCritic
+from gala_worker.model import PolicyNetwork
 from gala_worker.system import files
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ def check_path(path: Path) -> None:
     del PIL
 
 
-def record_video(policy: ActorCritic, spec: RunSpec, path: Path, *, mode: Mode, seed: int) -> Video:
+def record_video(policy: PolicyNetwork, spec: RunSpec, path: Path, *, mode: Mode, seed: int) -> Video:
     """Run one episode with `policy` and write its frames, captioned with the score, to `path`.
 
     Raises:
@@ -77,7 +77,7 @@ def record_video(policy: ActorCritic, spec: RunSpec, path: Path, *, mode: Mode, 
         raise UsageError(f"--video {path}: cannot be written: {reason}") from error
 
 
-def _record(policy: ActorCritic, spec: RunSpec, path: Path, *, mode: Mode, seed: int) -> Video:
+def _record(policy: PolicyNetwork, spec: RunSpec, path: Path, *, mode: Mode, seed: int) -> Video:
     environment_id = spec.environment.id
     simulators = make_rendered_simulator(spec.evaluation_environment, raw=spec.policy.needs_raw_rows)
     stop = threading.Event()

@@ -11,11 +11,11 @@ from torch import Tensor
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.model_based import fitting, imagination, segments
 from gala_worker.algorithms.model_based.actuator import Actuator
-from gala_worker.algorithms.replay.sac.minibatch import Minibatch
-from gala_worker.algorithms.replay.sac.step import SAC
-from gala_worker.model import ActorCritic
+from gala_worker.algorithms.sac.minibatch import Minibatch
+from gala_worker.algorithms.sac.step import SAC
+from gala_worker.backends.cpu.cache.rollout import ActivationCache
+from gala_worker.model import PolicyNetwork
 from gala_worker.model.batch import forward_batch
-from gala_worker.model.cache.rollout import ActivationCache
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.world import MEMBERS, WorldPredictor
 from gala_worker.model.policy import ModelBasedActor, SoftActorCritic
@@ -58,7 +58,7 @@ def measure_explained_variance(played: Play, discount: float) -> float:
     return float(1 - (returns - played.values)[:-RETURN_HORIZON].var() / returns[:-RETURN_HORIZON].var())
 
 
-def measure_difference(policy: ActorCritic, observations: Tensor, device: torch.device, dtype: torch.dtype) -> float:
+def measure_difference(policy: PolicyNetwork, observations: Tensor, device: torch.device, dtype: torch.dtype) -> float:
     """Return the largest relative error of the action parameters, the values and each layer's gradient on `device`.
 
     The reference is the plain forward pass on the CPU in float32. It is compared with both passes that training uses:
@@ -131,7 +131,7 @@ def _differentiate_model(policy: ModelBasedActor, observations: Tensor, device: 
     return [each.cpu().flatten() for each in torch.autograd.grad(loss, weights)]
 
 
-def _differentiate(policy: ActorCritic, flat: FlatState, parameters: Tensor, values: Tensor) -> list[Tensor]:
+def _differentiate(policy: PolicyNetwork, flat: FlatState, parameters: Tensor, values: Tensor) -> list[Tensor]:
     # Unlike those of a policy gradient, this loss's terms do not cancel, which would magnify rounding errors.
     flat.differentiate(parameters.float().square().mean() + values.float().square().mean())
     # By layer, because the heads' large gradients would hide a wrong one of a convolution.

@@ -17,6 +17,7 @@ import os
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -322,6 +323,8 @@ class Learner:
     def _announce_mode(self) -> None:
         """Log the mode if it has changed, and publish what the run's file asks for in vain."""
         mode, _, warnings = self._algorithm.decision
+        if isinstance(self._agent, Agent):
+            mode = replace(mode, device=self._agent.backend.describe())
         if mode != self.monitor.telemetry.mode:
             log.info("mode: %s", mode)
             self.monitor.telemetry.mode = mode

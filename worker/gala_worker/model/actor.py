@@ -15,7 +15,7 @@ from gala.spec import RunSpec
 from gala_worker.model.networks.encoders import is_privileged
 from gala_worker.model.networks.inputs import hide_entries
 from gala_worker.model.networks.trunks import PRIVILEGED
-from gala_worker.model.policy import ActorCritic, make_policy
+from gala_worker.model.policy import PolicyNetwork, make_policy
 
 
 def remove_critic(spec: RunSpec) -> RunSpec:
@@ -28,8 +28,8 @@ def remove_critic(spec: RunSpec) -> RunSpec:
 
 
 def extract_actor(
-    policy: ActorCritic, spec: RunSpec, observation_space: Space[Any], action_space: Space[Any]
-) -> tuple[ActorCritic, spaces.Box]:
+    policy: PolicyNetwork, spec: RunSpec, observation_space: Space[Any], action_space: Space[Any]
+) -> tuple[PolicyNetwork, spaces.Box]:
     """Return a copy of the actor of a run's policy, in evaluation mode, and its observation space."""
     assert spec.policy.critic is not None
     assert isinstance(observation_space, spaces.Box)
@@ -45,12 +45,12 @@ def extract_actor(
     return actor.eval(), space
 
 
-def read_tensors(policy: ActorCritic) -> dict[str, Tensor]:
+def read_tensors(policy: PolicyNetwork) -> dict[str, Tensor]:
     """Return all parameters and buffers of a policy by name, without copying them."""
     return {**dict(policy.named_parameters()), **dict(policy.named_buffers())}
 
 
-def copy_actor(tensors: Mapping[str, Tensor], actor: ActorCritic) -> None:
+def copy_actor(tensors: Mapping[str, Tensor], actor: PolicyNetwork) -> None:
     """Copy the actor's tensors of a whole policy into `actor`.
 
     Raises:

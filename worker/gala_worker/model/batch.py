@@ -11,7 +11,7 @@ from typing import NamedTuple
 import torch
 from torch import Tensor
 
-from gala_worker.model.policy import ActorCritic, PolicyOutput
+from gala_worker.model.policy import PolicyNetwork, PolicyOutput
 
 
 class Replay(NamedTuple):
@@ -29,7 +29,7 @@ def split_steps(output: PolicyOutput, shape: torch.Size) -> Replay:
 
 
 def forward_batch(
-    policy: ActorCritic,
+    policy: PolicyNetwork,
     observations: Tensor,
     starts: Tensor | None = None,
     state: Tensor | None = None,

@@ -20,8 +20,8 @@ from torch.nn import functional
 from gala.errors import SimulatorError
 from gala.formats.conventions import CURRENT, ORIGINAL
 from gala_worker.environments.spaces.actions import MixedSpace
-from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.scaling import compute_action_scaling
+from gala_worker.system.hardware.transfer import upload
 
 MASKED_LOGIT = -1e30
 """The logit of an illegal action. Its probability is exactly 0, and unlike -inf it keeps entropies and gradients
@@ -72,8 +72,12 @@ class ActionDistribution(ABC):
     def sample(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
         """Sample actions. Not differentiable."""
 
-    def sample_rows(self, parameters: Tensor, rows: np.ndarray, num: int, generator: Generator) -> Tensor:
-        """Sample the next step of some `rows` [K] of `num` simulators, from their parameters [K, A']."""
+    def advance_noise(self, rows: np.ndarray, num: int, generator: Generator) -> Tensor | None:
+        """Return the noise that some `rows` [K] of `num` simulators keep from earlier steps; None if they keep none."""
+        return None
+
+    def sample_with(self, parameters: Tensor, noise: Tensor | None, generator: Generator | None) -> Tensor:
+        """Sample the next step of simulators from their parameters [K, A'] and the result of `advance_noise`."""
         return self.sample(parameters, generator)
 
     def sample_independently(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
@@ -333,21 +337,25 @@ class StateDependentGaussian(DiagonalGaussian):
     @torch.no_grad()
     def sample(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
         """Sample the next step of B simulators. Another B or `generator` begins a new sequence, with new weights."""
-        return self.sample_rows(parameters, np.arange(len(parameters)), len(parameters), generator)
+        noise = self.advance_noise(np.arange(len(parameters)), len(parameters), generator)
+        return self.sample_with(parameters, noise, generator)
 
-    @torch.no_grad()
-    def sample_rows(self, parameters: Tensor, rows: np.ndarray, num: int, generator: Generator | None) -> Tensor:
-        mean, features = parameters[..., : self.num_outputs], parameters[..., 2 * self.num_outputs :]
-        shape = (num, *features.shape[1:], self.num_outputs)
+    def advance_noise(self, rows: np.ndarray, num: int, generator: Generator | None) -> Tensor:
+        shape, device = (num, *self._log_std.shape), self._log_std.device
         if self._noise.shape != shape or generator is not self._generator:
-            self._noise, self._generator = parameters.new_empty(shape), generator
+            self._noise, self._generator = self._log_std.new_empty(shape), generator
             self._steps_left = np.zeros(num, np.int64)
         if len(due := rows[self._steps_left[rows] == 0]):
-            drawn = parameters.new_empty(len(due), *shape[1:]).normal_(generator=generator)
-            self._noise.index_copy_(0, upload(due, drawn.device), drawn)
+            drawn = self._noise.new_empty(len(due), *shape[1:]).normal_(generator=generator)
+            self._noise.index_copy_(0, upload(due, device), drawn)
             self._steps_left[due] = self._sample_every_steps
         self._steps_left[rows] -= 1
-        noise = self._noise if len(rows) == num else self._noise[upload(rows, mean.device)]
+        return self._noise if len(rows) == num else self._noise[upload(rows, device)]
+
+    @torch.no_grad()
+    def sample_with(self, parameters: Tensor, noise: Tensor | None, generator: Generator | None) -> Tensor:
+        assert noise is not None
+        mean, features = parameters[..., : self.num_outputs], parameters[..., 2 * self.num_outputs :]
         return mean + (features.unsqueeze(-1) * noise * self._log_std.exp()).sum(-2)
 
     def sample_independently(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:

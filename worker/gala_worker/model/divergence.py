@@ -21,10 +21,10 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
-from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.normalisation.observation_survey import MAX_MAGNITUDE
 from gala_worker.model.normalisation.vectors import Moments
-from gala_worker.model.policy import ActorCritic
+from gala_worker.model.policy import PolicyNetwork
+from gala_worker.system.hardware.transfer import upload
 
 GROUPS: Final = 16
 FACTOR: Final = 5.0
@@ -47,9 +47,9 @@ class DivergenceFilter:
         self._groups, self._period, self._rows, self._doubled_at = set[int](), 0, 0, 0
 
     def observe(
-        self, policy: ActorCritic, observations: Tensor, episodes: npt.NDArray[Any], valid: Tensor | None = None
+        self, policy: PolicyNetwork, observations: Tensor, episodes: npt.NDArray[Any], valid: Tensor | None = None
     ) -> None:
-        """Do what `ActorCritic.observe` does, with the sound rows."""
+        """Do what `PolicyNetwork.observe` does, with the sound rows."""
         if policy.normalisation is not None and (vectors := policy.extract_vector(observations)) is not None:
             is_sound = self.select(vectors, episodes)
             policy.normalisation.update(vectors, is_sound if valid is None else is_sound & valid)

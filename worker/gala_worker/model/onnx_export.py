@@ -42,7 +42,7 @@ from gala_worker.model.distributions import Product, make_distribution
 from gala_worker.model.guard import Guard
 from gala_worker.model.networks.custom import CustomTrunk
 from gala_worker.model.networks.memory import CustomMemory
-from gala_worker.model.policy import ActorCritic, SoftActorCritic
+from gala_worker.model.policy import PolicyNetwork, SquashedActor
 
 if TYPE_CHECKING:
     import onnx_ir
@@ -96,7 +96,7 @@ class ExportedPolicy(nn.Module):
 
     def __init__(
         self,
-        policy: ActorCritic,
+        policy: PolicyNetwork,
         action_space: gymnasium.Space[Any],
         *,
         entries: Sequence[Entry] = (),
@@ -110,7 +110,7 @@ class ExportedPolicy(nn.Module):
             entries: those that the inputs give as the environment does, to be converted in the graph.
         """
         super().__init__()
-        is_soft = isinstance(policy, SoftActorCritic)
+        is_soft = isinstance(policy, SquashedActor)
         self._entries, self._with_value = entries, with_value and not is_soft
         self.policy, self._correction = policy, correction
         parts = list_parts(action_space)
@@ -191,7 +191,7 @@ def _convert_entry(entry: Entry, batch: Tensor) -> Tensor:
 
 
 def make_onnx(
-    policy: ActorCritic,
+    policy: PolicyNetwork,
     observation_space: gymnasium.Space[Any],
     action_space: gymnasium.Space[Any],
     *,

@@ -1,4 +1,4 @@
-"""The actor-critic network, and its forward pass from observations to action-distribution parameters and values.
+"""The policy network, and its forward pass from observations to action-distribution parameters and values.
 
     encode            the frozen encoders, once for each observation; rollouts store the result
     prepare_inputs    split off the action mask -> unpack each trunk's entries -> normalise
@@ -29,7 +29,6 @@ from gala.spec.policy import Memory as MemorySettings
 from gala_worker.environments.spaces.actions import count_mask_flags
 from gala_worker.environments.spaces.layout import describe_action_layout, describe_layout
 from gala_worker.environments.spaces.packing import MaskedSpace
-from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.distributions import (
     ActionDistribution,
     DiagonalGaussian,
@@ -55,6 +54,7 @@ from gala_worker.model.normalisation.images import FloatImageNormalisation, Imag
 from gala_worker.model.normalisation.vectors import RunningNormalisation
 from gala_worker.model.sequences import Sequences, cut_at_starts, run_sequences
 from gala_worker.model.summary import NetworkSummary, summarise_network
+from gala_worker.system.hardware.transfer import upload
 
 if TYPE_CHECKING:
     from gala.spec import Policy
@@ -83,12 +83,11 @@ class PolicyOutput(NamedTuple):
     """[B, S], the recurrent state after a single step; None for a feed-forward policy."""
 
 
-class ActorCritic(nn.Module):
-    """A trunk, an optional memory, a policy head and a value head. Each head may have hidden layers of its own.
+class PolicyNetwork(nn.Module):
+    """An actor: a trunk, an optional memory and a policy head. Each subclass adds what its algorithm judges actions by.
 
-    Both heads share an image trunk, a custom trunk, or the trunk of a recurrent policy. A feed-forward MLP policy has
-    one trunk per head, as is usual, and so has any policy with `spec.policy.critic`. A separate critic has no memory.
-    The names of the submodules are tensor names in checkpoints and models.
+    That part may have a trunk of its own, which has no memory. The names of the submodules are tensor names in
+    checkpoints and models, and their order is that of the flat vector.
 
     If the two trunks have different inputs, the observation statistics cover the actor's vector and then the critic's.
 
@@ -99,6 +98,7 @@ class ActorCritic(nn.Module):
     normalisation: RunningNormalisation | None
     critic_trunk: Trunk | None
     memory: MemoryModule | None
+    policy_head: nn.Linear
     log_std: nn.Parameter | None
     """[D] for Box actions, or [H, D] with state-dependent exploration."""
     summary: NetworkSummary
@@ -116,7 +116,6 @@ class ActorCritic(nn.Module):
         feeds: Sequence[Feed],
         memory: MemorySettings | None = None,
         head_sizes: Sequence[int] = (),
-        value_head_sizes: Sequence[int] = (),
         activation: str = "tanh",
         initial_log_std: float = 0.0,
         noise_steps: int | None = None,
@@ -145,20 +144,9 @@ class ActorCritic(nn.Module):
         self.critic_trunk = critic_trunk
         self.memory = None if memory is None else make_memory(memory, size)
         size = size if self.memory is None else self.memory.num_outputs
-        critic_size = size if critic_trunk is None else critic_trunk.num_features
         self.policy_layers = Mlp(size, head_sizes, activation) if head_sizes else None
-        self.value_layers = Mlp(critic_size, value_head_sizes, activation) if value_head_sizes else None
-        size, critic_size = (size, *head_sizes)[-1], (critic_size, *value_head_sizes)[-1]
-        self.policy_head = init_orthogonal(nn.Linear(size, actions.num_outputs), POLICY_GAIN)
-        self.value_head = init_orthogonal(nn.Linear(critic_size, 1), VALUE_GAIN)
-        if not (num_gaussian := actions.num_parameters - actions.num_outputs):
-            self.log_std = None
-        elif noise_steps is None:
-            self.log_std = nn.Parameter(torch.full((num_gaussian,), initial_log_std))
-        else:
-            assert isinstance(actions, DiagonalGaussian)
-            self.log_std = nn.Parameter(torch.full((size, actions.num_outputs), initial_log_std))
-            self.actions = StateDependentGaussian(actions, self.log_std, noise_steps)
+        self._add_heads((size, *head_sizes)[-1], size if critic_trunk is None else critic_trunk.num_features)
+        self._add_noise(initial_log_std, noise_steps)
         custom = [(name, each) for name, each in self.named_children() if isinstance(each, CustomTrunk | CustomMemory)]
         self.frozen_tensors = frozenset(f"{prefix}.{name}" for prefix, each in custom for name in each.frozen_tensors)
         """The names of the parameters and buffers that are not trained, nor as a rule sent; see `FlatState`."""
@@ -169,6 +157,22 @@ class ActorCritic(nn.Module):
         """The `frozen_tensors` that are sent all the same, because they differ between learners."""
         self.thawed_tensors: frozenset[str] = frozenset()
         """The parameters that are frozen for now but no `frozen_tensors`, because the run's code may unfreeze them."""
+
+    def _add_heads(self, size: int, critic_size: int) -> None:
+        """Add `policy_head`, which reads `size` features, and any heads that read `critic_size` features."""
+        raise NotImplementedError
+
+    def _add_noise(self, log_std: float, noise_steps: int | None) -> None:
+        """Give continuous actions their first standard deviations."""
+        actions = self.actions
+        if not (num_gaussian := actions.num_parameters - actions.num_outputs):
+            self.log_std = None
+        elif noise_steps is None:
+            self.log_std = nn.Parameter(torch.full((num_gaussian,), log_std))
+        else:
+            assert isinstance(actions, DiagonalGaussian)
+            self.log_std = nn.Parameter(torch.full((self.policy_head.in_features, actions.num_outputs), log_std))
+            self.actions = StateDependentGaussian(actions, self.log_std, noise_steps)
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Also accept a policy that `torch.save` has stored in 0.5.0, which lacks the newer optional modules."""
@@ -260,7 +264,7 @@ class ActorCritic(nn.Module):
 
     @property
     def is_convolutional(self) -> bool:
-        """Whether both heads share a trunk that is built from `Nature32`, whose activations are cached."""
+        """Whether both heads share a trunk that is built from `Nature32`."""
         return self.critic_trunk is None and isinstance(self.trunk, Nature32 | MultiInputTrunk)
 
     def prepare(self, observations: Tensor) -> Tensor:
@@ -370,12 +374,8 @@ class ActorCritic(nn.Module):
         return torch.cat((parameters, self.log_std.expand(*parameters.shape[:-1], -1)), -1)
 
     def compute_values(self, features: Tensor) -> Tensor:
-        """Return the float32 values [...] for the critic's features [..., H]."""
-        with _disable_autocast(features.device.type):
-            if self.value_layers is not None:
-                features = self.value_layers(features.to(torch.float32))
-            values: Tensor = self.value_head(features.to(torch.float32))
-        return values.squeeze(-1)
+        """Return the float32 values [...] for the critic's features [..., H]; `EMPTY` without a value head."""
+        return EMPTY
 
     @property
     def device(self) -> torch.device:
@@ -432,23 +432,46 @@ class ActorCritic(nn.Module):
         return [name for name, _ in self.named_buffers() if name not in self.frozen_tensors]
 
 
-class SoftActorCritic(ActorCritic):
-    """GALA-SAC's policy: an actor whose standard deviations depend on the state, and two critics of its actions.
+class ActorCritic(PolicyNetwork):
+    """The actor with a value head, for A2C, PPO and their like. Each head may have hidden layers of its own.
 
-    The critics have a trunk of their own, which has no layers for an MLP. An observation alone has no value.
+    Both heads share an image trunk, a custom trunk, or the trunk of a recurrent policy. A feed-forward MLP policy has
+    one trunk per head, as is usual, and so has any policy with `spec.policy.critic`.
+    """
+
+    def __init__(self, *args: Any, value_head_sizes: Sequence[int] = (), **kwargs: Any) -> None:
+        self._value_shape = value_head_sizes, kwargs.get("activation", "tanh")
+        super().__init__(*args, **kwargs)
+
+    def _add_heads(self, size: int, critic_size: int) -> None:
+        sizes, activation = self._value_shape
+        self.value_layers = Mlp(critic_size, sizes, activation) if sizes else None
+        self.policy_head = init_orthogonal(nn.Linear(size, self.actions.num_outputs), POLICY_GAIN)
+        self.value_head = init_orthogonal(nn.Linear((critic_size, *sizes)[-1], 1), VALUE_GAIN)
+
+    def compute_values(self, features: Tensor) -> Tensor:
+        with _disable_autocast(features.device.type):
+            if self.value_layers is not None:
+                features = self.value_layers(features.to(torch.float32))
+            values: Tensor = self.value_head(features.to(torch.float32))
+        return values.squeeze(-1)
+
+
+class SquashedActor(PolicyNetwork):
+    """The actor of the replay learners, whose standard deviations depend on the state. An observation has no value.
+
+    Its `critic_trunk` has no layers for an MLP.
     """
 
     actions: SquashedGaussian
     critic_trunk: Trunk
 
-    def __init__(self, *args: Any, critic_sizes: Sequence[int], initial_log_std: float, **kwargs: Any) -> None:
-        """`critic_sizes` are the widths of the critics' hidden layers. The other arguments are those of the base."""
-        super().__init__(*args, **kwargs)
-        del self.value_head
-        size, self.log_std = self.actions.num_outputs, None
-        self.policy_head = init_orthogonal(nn.Linear(self.policy_head.in_features, 2 * size), POLICY_GAIN)
-        self.set_initial_log_std(initial_log_std)
-        self.critics = Critics(self.critic_trunk.num_features + size, critic_sizes)
+    def _add_heads(self, size: int, critic_size: int) -> None:
+        self.policy_head = init_orthogonal(nn.Linear(size, 2 * self.actions.num_outputs), POLICY_GAIN)
+
+    def _add_noise(self, log_std: float, noise_steps: int | None) -> None:
+        self.log_std = None
+        self.set_initial_log_std(log_std)
 
     def set_initial_log_std(self, log_std: float) -> None:
         """Set the bias of the head's standard deviations."""
@@ -458,6 +481,15 @@ class SoftActorCritic(ActorCritic):
         """Run the actor."""
         return self.run(self.prepare_inputs(observations), state, starts, with_value=False)
 
+
+class SoftActorCritic(SquashedActor):
+    """GALA-SAC's policy: the actor, and two critics of its actions."""
+
+    def __init__(self, *args: Any, critic_sizes: Sequence[int], **kwargs: Any) -> None:
+        """`critic_sizes` are the widths of the critics' hidden layers. The other arguments are those of the base."""
+        super().__init__(*args, **kwargs)
+        self.critics = Critics(self.critic_trunk.num_features + self.actions.num_outputs, critic_sizes)
+
     def run_critic_trunk(self, inputs: Tensor, compute_type: torch.dtype = torch.float32) -> Tensor:
         """Return the float32 features [N, F] that the critics take, for their prepared inputs [N, ...]."""
         with self._autocast(compute_type):
@@ -465,12 +497,11 @@ class SoftActorCritic(ActorCritic):
         return features.to(torch.float32)
 
 
-class ModelBasedActor(SoftActorCritic):
-    """GALA-MB's policy: the same actor, with a model of the simulator in place of the critics. Its noise is set."""
+class ModelBasedActor(SquashedActor):
+    """GALA-MB's policy: the actor, and a model of the simulator. Its noise is set."""
 
     def __init__(self, *args: Any, initial_log_std: float, **kwargs: Any) -> None:
         super().__init__(*args, initial_log_std=initial_log_std, **kwargs)
-        del self.critics
         self.world = World(self.critic_trunk.num_features, self.actions.num_outputs)
         self.initial_noise = math.exp(initial_log_std)
 
@@ -487,7 +518,7 @@ class ModelBasedActor(SoftActorCritic):
 
 def make_run_policy(
     spec: RunSpec, observations: gymnasium.Space[Any], actions: gymnasium.Space[Any], **options: Any
-) -> ActorCritic:
+) -> PolicyNetwork:
     """Call `make_policy` with a run's settings, unless `options` replace them."""
     own: dict[str, Any] = {"policy": spec.policy, "seed": spec.seed, "algorithm": spec.algorithm}
     own |= {"conventions": spec.environment.conventions, "rollout_length": spec.hyperparameters.rollout_length}
@@ -503,13 +534,13 @@ def make_policy(
     conventions: int = CURRENT,
     rollout_length: int = 1,
     algorithm: str = GALA_A2C,
-    adjust: Callable[[ActorCritic], None] = lambda policy: None,
-) -> ActorCritic:
+    adjust: Callable[[PolicyNetwork], None] = lambda policy: None,
+) -> PolicyNetwork:
     """Build the policy for the spaces of one simulator. Equal seeds give equal parameters.
 
     Under `conventions` 1, small images get no convolutions, and all finite action bounds are scaled to. `adjust`
     may change which tensors are frozen, before the policy is described. `rollout_length` is the default interval of
-    state-dependent exploration. An `algorithm` with the trait `soft_policy` gets a `SoftActorCritic`.
+    state-dependent exploration. An `algorithm` with the trait `soft_policy` gets a `SquashedActor`.
 
     Raises:
         SimulatorError: no policy supports these spaces, or the environment's module has changed torch's default dtype.
@@ -554,16 +585,15 @@ def make_policy(
     vector_size = sum(plan.vector_size for plan in distinct)
     normalises = vector_size > 0 and policy.normalize_observations is not False
 
-    def build() -> ActorCritic:
+    def build() -> PolicyNetwork:
         value_head_sizes = (policy.head_sizes or ()) if policy.value_head_sizes is None else policy.value_head_sizes
-        make: Callable[..., ActorCritic] = ActorCritic
+        make: Callable[..., PolicyNetwork] = partial(ActorCritic, value_head_sizes=value_head_sizes)
         if is_soft:
             is_mlp = plans[1].network == "mlp"
             trunks = [actor.build(), Mlp(plans[1].vector_size, ()) if is_mlp else plans[1].build()]
             wider = [max(size, MIN_CRITIC_WIDTH) for size in policy.hidden_sizes]
             sizes = (*(critic.hidden_sizes or wider), *value_head_sizes) if is_mlp else value_head_sizes or wider
-            kind = ModelBasedActor if traits.learns_model else SoftActorCritic
-            make, value_head_sizes = partial(kind, critic_sizes=sizes), ()
+            make = ModelBasedActor if traits.learns_model else partial(SoftActorCritic, critic_sizes=sizes)
         else:
             trunks = [plan.build() for plan in plans]
         model = make(
@@ -573,7 +603,6 @@ def make_policy(
             feeds=[plan.feed for plan in distinct],
             memory=policy.chosen_memory,
             head_sizes=policy.head_sizes or (),
-            value_head_sizes=value_head_sizes,
             activation=policy.activation,
             initial_log_std=policy.initial_log_std,
             noise_steps=None if exploration is None else exploration.sample_every_steps or rollout_length,
@@ -584,7 +613,7 @@ def make_policy(
         )
         if policy.initialization == "torch":
             _reset_built_in_layers(model)
-            if isinstance(model, SoftActorCritic):
+            if isinstance(model, SquashedActor):
                 model.set_initial_log_std(policy.initial_log_std)
         return model
 

@@ -10,8 +10,8 @@ import torch
 from torch import Tensor
 
 from gala_worker.environments.base import Flags
-from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.networks.memory import CustomMemory, MemoryModule
+from gala_worker.system.hardware.transfer import upload
 
 Indices = npt.NDArray[np.intp]
 

@@ -10,8 +10,8 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
-from gala_worker.environments.spaces.tensors import upload
-from gala_worker.model.policy import ActorCritic
+from gala_worker.model.policy import PolicyNetwork
+from gala_worker.system.hardware.transfer import upload
 
 
 class RawOutcomes(NamedTuple):
@@ -69,7 +69,7 @@ class _Entries(dict[Any, Any]):
 
 
 def select_transitions(
-    policy: ActorCritic,
+    policy: PolicyNetwork,
     observations: Tensor,
     actions: Tensor,
     ended: Tensor,

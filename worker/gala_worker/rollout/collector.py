@@ -1,7 +1,7 @@
 """The collector, which builds rollouts from a stepper's transitions, with their values and the rewards to learn from.
 
 Each simulator fills its own column of a segment. A whole rollout is one segment of T steps in lockstep, without
-learning in between.
+learning in between. Groups of emulators also make its successor's first step while it is learned from.
 
 The observation statistics are updated at every step of the first segment, since the scale is still unknown. A later
 rollout is added at the start of the next one, so that recomputed forward passes use the same statistics as acting did.
@@ -10,8 +10,8 @@ rollout is added at the start of the next one, so that recomputed forward passes
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from collections.abc import Iterator
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 import numpy.typing as npt
@@ -39,6 +39,13 @@ class _TimeLimit(NamedTuple):
     """[K, H], the recurrent state after the step."""
 
 
+class SegmentWatch(Protocol):
+    """An observer of a collector's segments."""
+
+    def add_steps(self, rewards: npt.NDArray[np.float32], ended: Flags, valid: Flags, rows: int, *shown: Any) -> None:
+        """Note a segment [S, B] with its raw rewards, of which `rows` were made, and its observations and actions."""
+
+
 class Collector:
     """Builds rollouts of `Stepper.rollout_length` steps. Owned by the learner thread."""
 
@@ -52,7 +59,6 @@ class Collector:
         reward_range: tuple[float, float] | None = None,
         max_reward: float = math.inf,
         trace: float | None = None,
-        on_steps: Callable[[npt.NDArray[np.float32], Flags, Flags, int, Any, Tensor], None] | None = None,
     ) -> None:
         """If the stepper `records`, rollouts have a `Recording`.
 
@@ -61,22 +67,24 @@ class Collector:
             reward_range: the bounds to which rewards are clipped before they are normalised.
             max_reward: `find_bad_data` reports larger rewards, for actors whose rollouts would be rejected.
             trace: if it is set, whole rollouts leave out `find_cut_steps`.
-            on_steps: gets each segment; see `BatchWatch.add_steps`.
         """
         self.stepper, self._policy, self._actor, self._upload = stepper, stepper.policy, stepper.actor, stepper.upload
         self._columns = stepper.columns
         shape = self._shape = (stepper.rollout_length, len(self._columns))
         self._clip_rewards, self._normalise_rewards, self._reward_range = clip_rewards, normalise_rewards, reward_range
-        self._discount, self._max_reward, self._trace, self._on_steps = discount, max_reward, trace, on_steps
+        self._discount, self._max_reward, self._trace = discount, max_reward, trace
+        self.watch: SegmentWatch | None = None
         self.pending_steps = 0
         """The valid steps of the whole rollout in progress."""
         self.observations, self._starts = stepper.first_observations, np.ones(shape[1], np.bool_)
         """The inputs [B, ...] of the next step, which that step may overwrite."""
-        self._stores_observations = stepper.records or bool(stepper.observer or stepper.cache.numpy_mlp)
+        self._stores_observations = stepper.records or stepper.observer is not None or self._actor.needs_observations
         self._buffers: dict[str, Any] = {"starts": np.ones((shape[0] + 1, shape[1]), np.bool_)}
         """[T + 1, B, ...]: the starts, the observations and the fields of `ActionChoice`, as far as they are needed."""
         self._lengths: npt.NDArray[np.intp] | None = None
         """The steps in each column of the last segment; None unless the actions after it have been chosen."""
+        self._queued: list[tuple[int, Tensor | None]] = []
+        """The steps whose results are still on the GPU, each with the recurrent state after it."""
         self._last: Rollout | None = None
         self._time_limits: list[_TimeLimit] = []
         self._lost: list[npt.NDArray[np.intp]] = []
@@ -87,32 +95,32 @@ class Collector:
         assert self.stepper.records
         self._shape, earlier, self._buffers = (length, self._shape[1]), self._buffers, {}
         for name, buffer in earlier.items():
-            at = 0 if self._lengths is None else self._index(buffer, self._lengths, self._columns)
-            self._store(name, 0, ALL, buffer[at])
+            self._store(name, 0, ALL, buffer[0] if self._lengths is None else self._select(buffer, self._lengths))
         if self._lengths is not None:
             self._lengths = np.zeros_like(self._lengths)
 
     def collect(self) -> Rollout:
         """Run T steps in every simulator, and return the transitions with their values."""
-        self._settle()
+        if self.stepper.groups is None:
+            self._settle()
         if self._trace is not None and isinstance(self.stepper.simulators, PooledSimulators):
             self.stepper.simulators.rollout_length = self._shape[0]
         try:
-            rollout = self._collect(self._shape[0] * self._shape[1], None).rollout
+            for _, steps in self._read(self._shape[0] * self._shape[1], is_whole=True):
+                self.pending_steps += steps
+            rollout = self._end_segment(is_whole=True).rollout
         finally:
             self.pending_steps = 0
         self.stepper.hooks.after_rollout()
         return rollout
 
-    def collect_segment(self, rows: int, meanwhile: Callable[[int, int], object], *, independent: bool) -> Segment:
-        """Collect until the simulators have made `rows` steps in all, or one of them T. Update the statistics then.
+    def read_segment(self, rows: int, *, independent: bool) -> Iterator[tuple[int, int]]:
+        """Collect until the simulators have made `rows` steps in all, or one of them T. `end_segment` must follow.
 
-        The stepper must record.
+        Whenever steps have ended and the next ones have begun, it yields the number of those that ended and of the
+        valid ones among them. The caller may then change the parameters in place, or stop. The stepper must record.
 
         Args:
-            meanwhile: called whenever steps have ended and the next ones have begun, with the number of those that
-                ended and of the valid ones among them. It may change the parameters in place, and ends the segment
-                by returning True.
             independent: step each of the simulators, which must be in worker processes, at its own pace.
         """
         if isinstance(self.stepper.simulators, PooledSimulators):
@@ -120,39 +128,47 @@ class Collector:
         if independent != self.stepper.is_independent:
             self._settle()
             self.stepper.set_independent(independent)
-        segment = self._collect(rows, meanwhile)
+        return self._read(rows, is_whole=False)
+
+    def end_segment(self) -> Segment:
+        """Return the steps of `read_segment`, and update the statistics."""
+        segment = self._end_segment(is_whole=False)
         if (observer := self.stepper.observer) is not None:
             observer.update()
         return segment
 
-    def _collect(self, rows: int, meanwhile: Callable[[int, int], object] | None) -> Segment:
-        """Collect a segment. Without `meanwhile` it is a whole rollout, after which no action is chosen."""
+    def _read(self, rows: int, *, is_whole: bool) -> Iterator[tuple[int, int]]:
+        """Collect a segment. After a whole rollout, only groups of emulators get their next actions."""
         time_shares.switch(time_shares.ACTING)
-        stepper, first_state, length, longest = self.stepper, self._actor.state, self._shape[0], 0
-        is_lockstep, first_observer = not stepper.is_independent, stepper.observer if self._last is None else None
-        lengths = self._begin_segment(is_whole=meanwhile is None)
-        while rows > 0 and longest < length:
-            ready, step = self._receive()
-            t = longest if is_lockstep else lengths[ready].copy()
+        stepper, length, reached, answers = self.stepper, self._shape[0], 0, 0
+        first_observer, turns = stepper.observer if self._last is None else None, len(stepper.turns)
+        self._looks_ahead, queues = not is_whole or stepper.groups is not None, stepper.can_queue and not first_observer
+        lengths = self._made = self._begin_segment(is_whole=is_whole)
+        while rows > 0 and reached < length:
+            t: Any = answers // turns
+            ready: Rows = ALL
+            starts: Any
+            if queues:
+                self._queued.append((t, None if self._actor.state is None else self._actor.state.clone()))
+                (observations, starts), made, steps = stepper.queue_step(), len(lengths), len(lengths)
+            else:
+                ready, step = self._receive()
+                t = t if isinstance(ready, slice) else lengths[ready].copy()
+                self._store_results(t, ready, step, self._actor.state)
+                observations, starts = stepper.read_observations(step), step.starts
+                made, steps = len(starts), int(np.count_nonzero(step.valid))
+                if first_observer is not None:
+                    first_observer.hold_step(observations, ready, step)
+                    first_observer.update()
+                if not self._looks_ahead:
+                    self._end_early(t + 1, step)
             lengths[ready] += 1
-            longest = longest + 1 if is_lockstep else int(lengths.max())
-            rows -= len(step.valid)
-            self._store_results(t, ready, step)
-            observations, steps = stepper.read_observations(step), int(np.count_nonzero(step.valid))
-            if first_observer is not None:
-                first_observer.hold_step(observations, ready, step)
-                first_observer.update()
-            self._act(t + 1, ready, observations, step.starts, chooses=meanwhile is not None or longest < length)
-            if meanwhile is None:
-                self.pending_steps += steps
-                self._end_early(longest, step)
-            elif meanwhile(len(step.valid), steps):
-                rows = 0
+            rows, answers = rows - made, answers + 1
+            reached = answers // turns if isinstance(ready, slice) else int(lengths.max())
+            self._received = observations
+            self._act(t + 1, ready, observations, starts, chooses=self._looks_ahead or reached < length)
+            yield made, steps
             time_shares.switch(time_shares.ACTING)
-        segment = self._end_segment(lengths, observations, first_state, is_whole=meanwhile is None)
-        self._lengths = None if meanwhile is None else lengths
-        time_shares.switch(time_shares.OTHER)
-        return segment
 
     def _begin_segment(self, *, is_whole: bool) -> npt.NDArray[np.intp]:
         """Put the actions that are under way into the first row, or choose the first ones. Return the zero lengths."""
@@ -160,14 +176,17 @@ class Collector:
         self._failures, self._shared_ends = np.zeros((2, *self._shape), np.bool_), 0
         self._last_observations: dict[int, npt.NDArray[Any]] = {}
         self._idle: Transition | None = None
+        self._first_state = self._actor.state
         if (observer := self.stepper.observer) is not None:
             observer.update()
-        self._actor.begin(is_fixed=is_whole)
+        self._actor.begin(is_fixed=is_whole and self.stepper.groups is None)
         if self._lengths is None:
-            self._act(0, ALL, self._actor.read(self.observations, None), self._starts)
+            self._buffers["starts"][0] = self._starts
+            for rows in self.stepper.turns:
+                self._act(0, rows, self._actor.read(self.observations[rows], None), self._starts[rows])
         else:
             for buffer in self._buffers.values():
-                buffer[0] = buffer[self._index(buffer, self._lengths, self._columns)]
+                buffer[0] = self._select(buffer, self._lengths)
         return np.zeros(self._shape[1], np.intp)
 
     def _receive(self) -> tuple[Rows, Transition]:
@@ -176,8 +195,9 @@ class Collector:
         self.stepper.hooks.between_steps()
         return ALL, self._idle
 
-    def _store_results(self, t: Any, rows: Rows, step: Transition) -> None:
-        """Store the rewards and flags of K rows, at one step or at the steps `t` [K]."""
+    def _store_results(self, t: Any, rows: Rows, step: Transition, state: Tensor | None) -> None:
+        """Store the rewards and flags of K rows, at one step or at the steps `t` [K]. `state` [B, H] has made them."""
+        self._buffers["starts"][t + 1, rows] = step.starts
         flags, self._rewards[t, rows] = self._flags, step.rewards
         flags[0, t, rows], flags[1, t, rows], flags[2, t, rows] = step.terminated, step.truncated, step.valid
         if step.lost is not None:
@@ -188,12 +208,11 @@ class Collector:
             self._last_observations |= {int(positions[row]): each for row, each in last.items()}
         if step.resets_at_once and len(cut := np.flatnonzero(step.truncated & step.starts)):
             final = None if step.final_observations is None else self._upload(step.final_observations)
-            state = None if self._actor.state is None else self._actor.state[self._upload(self._columns[rows][cut])]
+            state = None if state is None else state[self._upload(self._columns[rows][cut])]
             self._time_limits.append(_TimeLimit((t * self._shape[1] + self._columns[rows])[cut], final, state))
 
-    def _act(self, t: Any, rows: Rows, observations: Any, starts: Flags, *, chooses: bool = True) -> None:
-        """Store the inputs of some rows at `t`. If it `chooses`, add their actions, and start independent steps."""
-        self._buffers["starts"][t, rows] = starts
+    def _act(self, t: Any, rows: Rows, observations: Any, starts: Any, *, chooses: bool = True) -> None:
+        """Store the observations of some rows at `t`. If it `chooses`, add their actions, which may start steps."""
         if self._stores_observations:  # first: a user's network, or the next step, may change them
             self._store("observations", t, rows, observations)
         if not chooses:
@@ -209,11 +228,15 @@ class Collector:
             buffer = self._buffers[name] = (
                 part.new_zeros(shape) if isinstance(part, Tensor) else np.zeros(shape, part.dtype)
             )
-        buffer[t if rows is ALL else self._index(buffer, t, rows)] = part
+        buffer[t if rows is ALL else (t, rows) if isinstance(rows, slice) else self._index(buffer, t, rows)] = part
 
     def _index(self, buffer: Any, t: Any, rows: Any) -> tuple[Any, Any]:
         """Return a buffer's index for the `rows` [K] at the steps `t` [K]."""
         return (self._upload(t), self._upload(rows)) if isinstance(buffer, Tensor) else (t, rows)
+
+    def _select(self, buffer: Any, steps: npt.NDArray[np.intp]) -> Any:
+        """Return each column's entry at its own step [B]. If those are all the same, it is a view."""
+        return buffer[self._index(buffer, steps, self._columns) if (steps != steps[0]).any() else int(steps[0])]
 
     def _end_early(self, steps: int, step: Transition) -> None:
         """Leave the rest of a whole rollout idle, if its length is that of whole episodes with one more step for each.
@@ -228,17 +251,23 @@ class Collector:
             nobody = np.zeros_like(step.starts)
             self._idle = Transition(step.observations, np.zeros_like(step.rewards), nobody, nobody, nobody, ~nobody)
 
-    def _end_segment(
-        self, lengths: npt.NDArray[np.intp], last: Any, first_state: Tensor | None, *, is_whole: bool
-    ) -> Segment:
-        """Return the stored steps. `last` are the observations that were received last."""
-        stepper, longest = self.stepper, int(lengths.max())
+    def _end_segment(self, *, is_whole: bool) -> Segment:
+        """Return the stored steps."""
+        time_shares.switch(time_shares.ACTING)
+        stepper, lengths, last, first_state = self.stepper, self._made, self._received, self._first_state
+        if queued := self._queued:
+            self._queued = []
+            for (t, state), step in zip(queued, stepper.finish_steps()[0], strict=True):
+                self._store_results(t, ALL, step, state)
+        longest, self._lengths = int(lengths.max()), lengths if self._looks_ahead else None
         stored = {name: buffer[: longest + 1] for name, buffer in self._buffers.items()}
         observations, starts = stored.get("observations"), stored["starts"]
         if observations is not None:
-            last = observations[self._index(observations, lengths, self._columns)]
+            last = self._upload(self._select(observations, lengths))
         self.observations, self._starts = torch.as_tensor(last), starts[lengths, self._columns]
-        values = self._actor.compute_values(observations, stored.get("values"), self.observations, self._starts)
+        values = self._actor.compute_values(
+            observations, stored.get("values"), self.observations, self._starts, has_last=self._looks_ahead
+        )
         flags, present = self._flags[:, :longest], np.arange(longest)[:, None] < lengths
         ended, actions, recording = flags[0] | flags[1], self._upload(stored["actions"][:-1]), None
         if stepper.observer is not None and self._last is not None:
@@ -253,22 +282,23 @@ class Collector:
             )
         rewards = self._upload(self._compute_rewards(actions, recording, ended, present))
         inputs = None if observations is None else observations[:-1]
-        if self._on_steps is not None:
-            self._on_steps(self._rewards[:longest], ended, flags[2], int(lengths.sum()), inputs, actions)
+        if self.watch is not None:
+            self.watch.add_steps(self._rewards[:longest], ended, flags[2], int(lengths.sum()), inputs, actions)
         if self._time_limits:
             self._bootstrap_time_limits(rewards, values)
         if self._lost:  # their return is their state's value, so the steps before them end as a rollout's last one does
             lost, self._lost = self._upload(np.concatenate(self._lost)), []
             rewards.view(-1).index_copy_(0, lost, values.detach().flatten()[lost].to(rewards.dtype))
-        terminated, truncated, valid = map(self._upload, flags)
+        terminated, truncated, valid = self._upload(flags).unbind()
         cut, suspects = self._failures[:, :longest]
         if is_whole and self._trace is not None and cut.any():
             valid = self._upload(flags[2] & ~find_cut_steps(cut, ended, self._trace))
         num_steps = int(np.count_nonzero(flags[2]))
         scale = None if self._clip_rewards else self._normalise_rewards.scale if self._normalise_rewards else 1.0
         parts = actions, values, rewards, terminated, truncated, valid
-        self._last = Rollout(stepper.cache, *parts, num_steps, recording, reward_scale=scale)
+        self._last = Rollout(self._actor.cache, *parts, num_steps, recording, reward_scale=scale)
         stepper.judge_failures(inputs, stored["parameters"][:-1], stored["actions"][:-1], flags[2], suspects)
+        time_shares.switch(time_shares.OTHER)
         return Segment(self._last, lengths, ended, self._rewards[:longest][flags[2]], cut if cut.any() else None)
 
     def _compute_rewards(
@@ -313,10 +343,11 @@ class Collector:
         if self._lengths is not None and self.stepper.is_independent:
             step = self.stepper.receive_all()
             self.observations, self._starts = self._upload(self.stepper.read_observations(step)), step.starts.copy()
-        elif self._lengths is not None and (states := self._buffers.get("states")) is not None:
+        elif self._lengths is not None and self._actor.state is not None:
             # The last observations are acted on again, and must not enter the state twice.
-            self._actor.state = states[self._index(states, self._lengths, self._columns)]
-        self._buffers.pop("states", None)
+            self._actor.state.copy_(self._select(self._buffers["states"], self._lengths))
+        if self._lengths is not None:
+            self._buffers.pop("states", None)
         self._lengths = None
         self.stepper.set_independent(False)
 
@@ -336,7 +367,7 @@ class Collector:
             vectors = self._policy.extract_vector(recording.observations.flatten(0, 1))
             assert vectors is not None
             observed = vectors.view(*recording.observations.shape[:2], -1)
-        elif self.stepper.has_vector:
+        elif self.stepper.has_vector and self._last.cache is not None:
             last = self._policy.input_vector(self._policy.prepare(self.observations))
             observed = torch.cat((self._last.cache.stacked_vectors(), last.unsqueeze(0)))
         for subject, is_bad, problem in (

@@ -11,19 +11,19 @@ from torch import Tensor
 
 from gala_worker.environments.base import Flags, Transition
 from gala_worker.environments.pool.simulators import Rows
-from gala_worker.model import ActorCritic
+from gala_worker.model import PolicyNetwork
 from gala_worker.model.divergence import DivergenceFilter
-from gala_worker.rollout.actors import to_device
+from gala_worker.system.hardware.transfer import upload
 
 
 class Observer:
     """Holds observations back until `update`, so that learning can use the statistics that acting did."""
 
-    def __init__(self, policy: ActorCritic, num_rows: int) -> None:
+    def __init__(self, policy: PolicyNetwork, num_rows: int) -> None:
         assert policy.normalisation is not None
         self._policy, self._statistics = policy, policy.normalisation
         self._divergence, self._episodes = DivergenceFilter(), np.arange(num_rows)
-        self._held: tuple[Tensor, npt.NDArray[np.intp]] | None = None
+        self._held: list[tuple[Tensor, npt.NDArray[np.intp]]] = []
         """The vectors [N, D] that the statistics have yet to get, and the numbers of their episodes [N]."""
 
     def hold_step(self, observations: Any, rows: Rows, step: Transition) -> None:
@@ -41,10 +41,14 @@ class Observer:
     def _hold(self, observations: Any, episodes: npt.NDArray[np.intp], counts: Flags) -> None:
         vectors = self._policy.extract_vector(torch.as_tensor(observations))
         assert vectors is not None
-        self._held = vectors[to_device(np.flatnonzero(counts), vectors.device)], episodes[counts]
+        kept = vectors.clone() if counts.all() else vectors[upload(np.flatnonzero(counts), vectors.device)]
+        self._held.append((kept, episodes[counts]))
 
     def update(self) -> None:
         """Add the held observations, if any, to the statistics."""
-        if self._held is not None:
-            self._statistics.update(self._held[0], self._divergence.select(*self._held, self._statistics.moments))
-            self._held = None
+        if not (held := self._held):
+            return
+        self._held, (vectors, episodes) = [], held[0]
+        if len(held) > 1:
+            vectors, episodes = torch.cat([each[0] for each in held]), np.concatenate([each[1] for each in held])
+        self._statistics.update(vectors, self._divergence.select(vectors, episodes, self._statistics.moments))

@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import numpy as np
 import numpy.typing as npt
 from torch import Tensor
 
 from gala_worker.environments.base import Flags
-from gala_worker.model.cache.rollout import ActivationCache
 from gala_worker.model.transitions import RawOutcomes
+
+
+class ForwardCache(Protocol):
+    """The forward passes of a whole rollout, as a CPU's actor keeps them for its backend's gradient."""
+
+    def stacked_vectors(self) -> Tensor:
+        """Return the vector part [T, B, D] of the trunk's inputs. Not for image-only observations."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +35,7 @@ class Recording:
     state: Tensor | None
     outcomes: RawOutcomes | None = None
     states: Tensor | None = None
-    """[T + 1, B, H], the recurrent state before each step of a segment or window. Whole rollouts have only `state`."""
+    """[T + 1, B, H], the recurrent state before each step of a segment or window, if the actor has no cache of it."""
     firsts: npt.NDArray[np.intp] | None = None
     """[T + 1, B], in a rolling window with memory: the flat position of the first step of each step's sequence."""
 
@@ -38,7 +44,7 @@ class Recording:
 class Rollout:
     """The transitions of T steps in B simulators, on the learner's device.
 
-    `cache` holds the forward passes until the next rollout. With a `recording`, it omits the image activations.
+    It has a `recording`, or else a `cache` that holds the forward passes until the next rollout.
 
     Shapes: actions [T, B, ...]; values [T + 1, B], with the bootstrap row last; rewards float32 [T, B], clipped to
     [-1, 1] and normalised as configured; terminated, truncated, valid bool [T, B] as in `environments.Transition`.
@@ -48,7 +54,7 @@ class Rollout:
     A step that a failed simulator has not made is terminated too, and not valid, and its reward is its own value.
     """
 
-    cache: ActivationCache
+    cache: ForwardCache | None
     actions: Tensor
     values: Tensor
     rewards: Tensor

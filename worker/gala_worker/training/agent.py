@@ -26,10 +26,14 @@ from gala.spec import RunSpec
 from gala.spec.checks.unused import Findings
 from gala.spec.mode import ModeFacts
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
+from gala_worker.algorithms.ppo import auxiliary
+from gala_worker.algorithms.ppo.batch_watch import BatchWatch
 from gala_worker.algorithms.replay.goals.checks import suggest_hindsight
-from gala_worker.algorithms.updates import auxiliary
+from gala_worker.backends.choice import choose_backend, count_emulator_groups
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Simulators, is_atari, make_simulators
+from gala_worker.environments.atari.groups import EmulatorGroups
+from gala_worker.environments.atari.simulators import needs_python, resolve_options
 from gala_worker.environments.creation.normalisers import report_normalisers
 from gala_worker.environments.creation.registry import list_indices, list_offered
 from gala_worker.environments.factory import is_native_atari
@@ -38,14 +42,14 @@ from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.evaluation.scheduling.isolation import has_independent_instances
-from gala_worker.model import ActorCritic
+from gala_worker.model import PolicyNetwork
 from gala_worker.model.actor import read_tensors
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.network import SmallCnn
-from gala_worker.model.policy import SoftActorCritic
+from gala_worker.model.policy import SquashedActor
 from gala_worker.model.scaling import has_wide_range
-from gala_worker.rollout import Consumer, Hooks, Stepper
-from gala_worker.system.hardware.device import choose_compute_type, choose_threads
+from gala_worker.rollout import Collector, Consumer, Hooks, Stepper
+from gala_worker.system.hardware.device import choose_threads
 from gala_worker.system.user_code import debugging
 from gala_worker.system.user_code.seeding import seed_global_rngs
 from gala_worker.system.user_code.source_hashes import SourceHashes
@@ -71,7 +75,9 @@ def _shows_transitions(spec: RunSpec) -> bool:
     return has_hooks and ALGORITHMS[spec.algorithm].update == "PPO"
 
 
-def _make_training_simulators(spec: RunSpec, me: LearnerPlan, threads: int, watch: SimulatorWatch | None) -> Simulators:
+def _make_training_simulators(
+    spec: RunSpec, me: LearnerPlan, threads: int, watch: SimulatorWatch | None, device: torch.device
+) -> Simulators:
     """Create a rank's simulators. Those of PPO and SAC reset within the step, so that every row is a real step."""
     environment, num = spec.environment, spec.environment.simulators
     seed, first_index, raw = training_seed(me, num), training_index(num, me.rank), spec.policy.needs_raw_rows
@@ -91,10 +97,17 @@ def _make_training_simulators(spec: RunSpec, me: LearnerPlan, threads: int, watc
             "spec.supervision.failurePenalty: needs single simulators in worker processes; set "
             "spec.environment.processes or, for a batch, remove it, and end a failed episode in step()"
         )
+    is_native = is_native_atari(environment) and environment.controller is None
+    if (
+        is_native
+        and not needs_python(resolve_options(environment))
+        and (groups := count_emulator_groups(device, num, threads))
+    ):
+        return EmulatorGroups(environment, num, threads=threads, groups=groups)
     return make_simulators(environment, num, threads=threads, **options)
 
 
-def _is_tiny_cnn(policy: ActorCritic) -> bool:
+def _is_tiny_cnn(policy: PolicyNetwork) -> bool:
     return isinstance(policy.trunk, SmallCnn) and policy.trunk.num_pixels <= MAX_PIXELS_FOR_ONE_THREAD
 
 
@@ -129,7 +142,7 @@ class Agent:
         sources = SourceHashes(plan.spec) if ALGORITHMS[plan.spec.algorithm].replays else None
         allocated = self._measure_gpu_memory()
         self._simulators = _make_training_simulators(
-            plan.spec.with_conventions(UNWRAPPED) if may_unwrap else plan.spec, me, threads, watch
+            plan.spec.with_conventions(UNWRAPPED) if may_unwrap else plan.spec, me, threads, watch, device
         )
         normalisers = getattr(self._simulators, "normalisers", ())  # Atari has none
         report_normalisers(environment.id, normalisers)
@@ -164,7 +177,14 @@ class Agent:
             if ALGORITHMS[plan.spec.algorithm].replays:
                 memory.add_buffer(spaces[1], run_dir)
             memory.add_network(policy)
-            policy.to(device)
+            self.backend = choose_backend(
+                self._spec,
+                policy,
+                device,
+                num_rows=self._simulators.num_simulators,
+                simulates_on_gpu=self.simulates_on_gpu,
+            )
+            policy.to(self.backend.device)
             self.flat = FlatState(policy, policy.gossiped_buffers())
         except BaseException:
             self.close()
@@ -186,17 +206,16 @@ class Agent:
         )
         is_scene = getattr(self._simulators, "is_batched", False) and not has_independent_instances(environment)
         self.findings = Findings(
-            self.network.name, isinstance(policy, SoftActorCritic) or policy.log_std is not None, is_scene
+            self.network.name, isinstance(policy, SquashedActor) or policy.log_std is not None, is_scene
         )
         is_large = (self.sees_images and not _is_tiny_cnn(policy)) or policy.encoders is not None
-        self.threads = choose_threads(threads, images=is_large, device=device)
+        self.threads = choose_threads(threads, images=is_large, device=self.backend.device)
         """The number of torch threads."""
-        compute_type = choose_compute_type(plan.spec.precision, device, convolutional=policy.is_convolutional)
-        self.precision = str(compute_type).removeprefix("torch.")
+        self.precision = str(self.backend.compute_type).removeprefix("torch.")
         self._acting = PolicySetup(
             policy=policy,
             observation_space=spaces[0] if policy.encoders is None else policy.encoders.space,
-            compute_type=compute_type,
+            backend=self.backend,
             num_rows=self._simulators.num_simulators,
             spec=self._spec,
             reserve_steps=partial(memory.add_recorded, spaces[1]),
@@ -257,7 +276,7 @@ class Agent:
             # Terminal float images are zeros, which may be far outside the range of the others.
             measured = rows if self._spec.policy.normalize_images else rows[~step.terminated]
             if len(measured):
-                yield torch.from_numpy(measured if encoders is None else encoders.encode(measured, self._device))
+                yield torch.from_numpy(measured if encoders is None else encoders.encode(measured, self.backend.device))
         simulators.pop_episodes()
 
     def begin(self, algorithm: Algorithm, *, seed_offset: int, hooks: Hooks) -> Stepper | None:
@@ -269,13 +288,11 @@ class Agent:
         if not algorithm.acts:
             self.close()  # the simulators were needed only for their spaces
             return None
-        if algorithm.mode.stepping == "independent" and self._device.type == "cuda":
-            torch.backends.cudnn.benchmark = False  # the sizes of its minibatches vary, and each would be tuned
         stepper = Stepper(
             self._simulators,
             self._acting.policy,
+            self.backend,
             seed=training_seed(self._me, self._spec.environment.simulators, seed_offset),
-            compute_type=self._acting.compute_type,
             rollout_length=self._spec.hyperparameters.rollout_length,
             record=algorithm.records,
             observe=algorithm.observes,
@@ -289,8 +306,8 @@ class Agent:
     def make_checks(self, algorithm: Algorithm, consumer: Consumer, counters: Counters) -> Iterator[Check]:
         """Yield the checks of the network and the simulators. Only the first rank that acts checks the stored model."""
         yield NetworkChecks(self._acting.policy, self.flat, consumer, self._fresh if self._checks_model else None)
-        if algorithm.mode.batch is not None:
-            yield BatchFillCheck()
+        if isinstance(consumer, Collector) and isinstance(consumer.watch, BatchWatch):
+            yield BatchFillCheck(consumer.watch)
         if self._simulators.max_episode_steps is None:
             yield EndlessEpisodes(self._spec.environment, counters)
 

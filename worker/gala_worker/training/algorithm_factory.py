@@ -17,16 +17,16 @@ def make_algorithm(setup: Setup, acting: PolicySetup) -> Algorithm:
     is_server = setup.me.role == traits.server_role
     match traits.update, "gossip" if traits.gossips else "server" if traits.server_role else "all-reduce":
         case "A2C", "gossip":
-            from gala_worker.algorithms.gala_a2c import GalaA2C
+            from gala_worker.algorithms.a2c.learner import GalaA2C
 
             return GalaA2C(setup, acting)
         case "PPO", "gossip":
-            from gala_worker.algorithms.gala_ppo import GalaPPO
+            from gala_worker.algorithms.ppo.learner import GalaPPO
 
             return GalaPPO(setup, acting)
         case "SAC", "gossip":
             from gala_worker.algorithms.replay.learner import ReplayLearner
-            from gala_worker.algorithms.replay.sac.rule import SacRule
+            from gala_worker.algorithms.sac.rule import SacRule
 
             return ReplayLearner(setup, acting, SacRule(setup, acting))
         case "model", "gossip":

@@ -14,6 +14,7 @@ from torch import Tensor
 from gala.algorithms import ALGORITHMS
 from gala.errors import CheckpointError, GalaError, RunError, SimulatorError, describe_exception
 from gala.spec import RunSpec
+from gala_worker.algorithms.base import StepKeeper
 from gala_worker.callbacks import Context, LearnerParts
 from gala_worker.checkpointing import trainer_state
 from gala_worker.checkpointing.checkpoint import CALLBACK_PREFIX
@@ -50,7 +51,8 @@ class Callbacks:
         """Call `on_start`, and check that the state can be saved. Raises as `_Callback.call`."""
         self._contexts = [Context(callback.id, parts) for callback in self._callbacks]
         for callback in filter(lambda each: each.has(REWARDS_METHOD), self._callbacks):
-            parts.algorithm.note_callback(callback.id, "rewards")
+            if isinstance(parts.algorithm, StepKeeper):
+                parts.algorithm.note_callback(callback.id, "rewards")
         self._run("on_start", ())
         self.checkpoint_tensors()
 

@@ -25,7 +25,7 @@ from gala.formats.conventions import widens
 from gala.formats.worker_status import Score
 from gala.plan import RunPlan
 from gala.spec.evaluation import DEFAULT_EVALUATION_SHARE
-from gala_worker.algorithms.base import Algorithm
+from gala_worker.algorithms.base import Algorithm, StepKeeper
 from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.checkpointing.declared import start_from
 from gala_worker.checkpointing.frozen_weights import FrozenWeights
@@ -228,7 +228,8 @@ class CheckpointManager:
         """
         unsaved = None
         try:
-            self._algorithm.before_checkpoint()
+            if isinstance(self._algorithm, StepKeeper):
+                self._algorithm.before_checkpoint()
         except CheckpointError as error:  # the parameters may still fit on the disk
             unsaved = error
         if not torch.isfinite(self._flat.vector).all():

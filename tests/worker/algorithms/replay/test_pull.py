@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from controlled_plants import Oven
-from gala_worker.algorithms.replay.sac.pull import Pull
+from gala_worker.algorithms.sac.pull import Pull
 from replay_runs import VirtualRun, act_greedily
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")

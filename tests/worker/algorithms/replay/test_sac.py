@@ -10,9 +10,10 @@ from torch.distributions import Normal, TanhTransform, TransformedDistribution
 from torch.profiler import profile
 
 from gala.spec import Hyperparameters, Policy
-from gala_worker.algorithms.replay.sac import mlp_gradient, value_curve
-from gala_worker.algorithms.replay.sac import step as sac
-from gala_worker.algorithms.replay.sac.minibatch import Minibatch
+from gala_worker.algorithms.sac import step as sac
+from gala_worker.algorithms.sac import value_curve
+from gala_worker.algorithms.sac.minibatch import Minibatch
+from gala_worker.backends.cpu import mlp_gradient
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 

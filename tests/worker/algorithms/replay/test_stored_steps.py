@@ -6,7 +6,7 @@ import torch
 
 from gala.formats.notices import Kind
 from gala.spec.learning import FIRST_STEPS
-from gala_worker.algorithms.replay.sac.rule import SacRule
+from gala_worker.algorithms.sac.rule import SacRule
 from gala_worker.system.notices import Channel
 from replay_runs import Tape, list_learners, make_run, take_minibatch
 

@@ -16,7 +16,7 @@ from safetensors.torch import load_file
 
 from gala.errors import UsageError
 from gala.plan import RunPlan
-from gala_worker.algorithms.updates.a2c import A2C
+from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.baselines.allreduce.a2c import CHECK_EVERY_UPDATES
 from gala_worker.system.network.loop_thread import LoopThread
 from ports import free_ports
@@ -54,7 +54,7 @@ def test_two_ranks_make_the_update_of_one_worker_with_twice_the_simulators(
 ) -> None:
     # The likeliest actions, so that equal parameters act alike however the simulators are spread.
     monkeypatch.setattr(
-        "gala_worker.model.numpy.numpy_distributions._Categorical.sample",
+        "gala_worker.backends.cpu.numpy_distributions._Categorical.sample",
         lambda self, parameters, _: parameters.argmax(0),
     )
     run = make_plan(free_ports(2), normalise=False, lossReduction=reduction, rolloutLength=8)

@@ -11,7 +11,7 @@ import pytest
 import torch
 
 from gala.plan import RunPlan
-from gala_worker.algorithms.updates.ppo import PPO
+from gala_worker.algorithms.ppo.rule import PPO
 from gala_worker.system.network.loop_thread import LoopThread
 from ports import free_ports
 from ranks import Agent
@@ -45,7 +45,7 @@ def train(ranks, updates):
 def test_two_ranks_make_the_update_of_one_worker_with_twice_the_simulators(ranks, monkeypatch):
     # The likeliest actions, so that equal parameters act alike however the simulators are spread.
     monkeypatch.setattr(
-        "gala_worker.model.numpy.numpy_distributions._Categorical.sample",
+        "gala_worker.backends.cpu.numpy_distributions._Categorical.sample",
         lambda self, parameters, _: parameters.argmax(0),
     )
     hyper = {"rolloutLength": 12, "epochs": 2, "minibatches": 1, "normalizeAdvantages": False}

@@ -9,12 +9,12 @@ from gymnasium import spaces
 from gala.spec import Policy
 from gala_worker.baselines.allreduce.shared_statistics import SharedStatistics
 from gala_worker.baselines.allreduce.state_sync import compute_checksum
-from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model import PolicyNetwork, make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.model.normalisation.vectors import Moments
 
 
-def make(*, normalise: bool = True) -> ActorCritic:
+def make(*, normalise: bool = True) -> PolicyNetwork:
     options = Policy(hidden_sizes=(16,), normalize_observations=normalise)
     return make_policy(spaces.Box(-1e6, 1e6, (4,)), spaces.Discrete(2), options, seed=1)
 

@@ -12,8 +12,8 @@ import torch
 
 from gala.plan import Address, plan
 from gala.spec import parse
+from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.algorithms.optimizers.rmsprop import SQUARE_AVERAGE
-from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.baselines.parameter_server.a3c_payload import PayloadLayout
 from gala_worker.checkpointing.state import Counters, capture, restore
 from gala_worker.system.network.loop_thread import LoopThread

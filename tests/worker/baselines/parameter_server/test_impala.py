@@ -15,7 +15,7 @@ import torch
 from gala import names
 from gala.plan import Address, RunPlan, plan
 from gala.spec import parse
-from gala_worker.algorithms.updates.a2c import Update
+from gala_worker.algorithms.updates.result import Update
 from gala_worker.baselines.hub import server
 from gala_worker.baselines.hub.client import HubClient
 from gala_worker.baselines.parameter_server.impala import ImpalaActor, ImpalaLearner

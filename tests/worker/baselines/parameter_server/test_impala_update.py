@@ -13,11 +13,11 @@ from torch import Tensor
 
 from collectors import build_collector
 from gala.spec import Environment, Hyperparameters, Policy
-from gala_worker.algorithms.updates.a2c import A2C
+from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, RolloutBatch, RolloutLayout
 from gala_worker.baselines.parameter_server.impala_update import Impala
 from gala_worker.environments import Simulators, Transition, make_simulators
-from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model import PolicyNetwork, make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector, Rollout
 
@@ -76,13 +76,13 @@ KINDS = {
 }
 
 
-def learner(simulators: Simulators, *, recurrent: bool = False) -> tuple[ActorCritic, FlatState]:
+def learner(simulators: Simulators, *, recurrent: bool = False) -> tuple[PolicyNetwork, FlatState]:
     spec = Policy(recurrent=recurrent)
     policy = make_policy(simulators.observation_space, simulators.action_space, spec, seed=3)
     return policy, FlatState(policy, policy.gossiped_buffers())
 
 
-def collector(simulators: Simulators, policy: ActorCritic, *, record: bool = True) -> Collector:
+def collector(simulators: Simulators, policy: PolicyNetwork, *, record: bool = True) -> Collector:
     return build_collector(
         simulators,
         policy,
@@ -101,7 +101,7 @@ def test_on_policy_data_gives_the_a2c_update(kind: str, reduction: str) -> None:
     observations, actions, recurrent = KINDS[kind]
     hyper = Hyperparameters(**HYPER, loss_reduction=reduction, value_coefficient=0.7, entropy_coefficient=0.05)
 
-    def acted(*, record: bool) -> tuple[ActorCritic, FlatState, Rollout]:
+    def acted(*, record: bool) -> tuple[PolicyNetwork, FlatState, Rollout]:
         simulators = RandomSimulators(observations, actions)
         policy, flat = learner(simulators, recurrent=recurrent)
         collect = collector(simulators, policy, record=record)
@@ -127,20 +127,20 @@ def test_on_policy_data_gives_the_a2c_update(kind: str, reduction: str) -> None:
     assert not torch.equal(flat.trainable, start)
 
 
-def gradient_of(policy: ActorCritic, flat: FlatState, batch: RolloutBatch, **hyper: Any) -> Tensor:
+def gradient_of(policy: PolicyNetwork, flat: FlatState, batch: RolloutBatch, **hyper: Any) -> Tensor:
     start = flat.vector.clone()
     Impala(policy, flat, Hyperparameters(**HYPER | hyper), torch.float32).update(batch, 0.0)
     flat.vector.copy_(start)
     return flat.gradient.clone()
 
 
-def pole() -> tuple[ActorCritic, FlatState, RolloutBatch]:
+def pole() -> tuple[PolicyNetwork, FlatState, RolloutBatch]:
     simulators = make_simulators(Environment(id="CartPole-v1"), B)
     policy, flat = learner(simulators)
     return policy, flat, RolloutBatch.from_rollout(collector(simulators, policy).collect())
 
 
-def behaved(policy: ActorCritic, batch: RolloutBatch, log_ratio: float) -> RolloutBatch:
+def behaved(policy: PolicyNetwork, batch: RolloutBatch, log_ratio: float) -> RolloutBatch:
     """Return the batch with behaviour probabilities such that pi / mu = exp(log_ratio)."""
     wanted = policy.actions.log_prob(batch.parameters, batch.actions) - log_ratio
     taken = torch.nn.functional.one_hot(batch.actions, 2).to(torch.float32)

@@ -7,7 +7,7 @@ import pytest
 import torch
 from torch import Tensor
 
-from gala_worker.model.cache.background import Background, supports_sparse
+from gala_worker.backends.cpu.cache.background import Background, supports_sparse
 from gala_worker.system.hardware import processor
 
 SIMULATORS = 5

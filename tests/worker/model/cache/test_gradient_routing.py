@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra.numpy import array_shapes, arrays
 
-from gala_worker.model.cache.gradient_routing import GradientRouter, all_subtree_sums
+from gala_worker.backends.cpu.cache.gradient_routing import GradientRouter, all_subtree_sums
 
 pytestmark = pytest.mark.slow
 

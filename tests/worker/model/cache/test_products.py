@@ -7,7 +7,7 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-from gala_worker.model.cache import products
+from gala_worker.backends.cpu.cache import products
 
 LIBRARIES = pytest.mark.parametrize("onednn", [True, False], ids=["oneDNN", "torch"])
 TYPES = pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])

@@ -13,8 +13,9 @@ from gymnasium import spaces
 from torch import Tensor
 
 from gala.spec import Policy
-from gala_worker.model import ActivationCache, ActorCritic, make_policy
-from gala_worker.model.cache import background, dense_trunk, sparse_trunk
+from gala_worker.backends.cpu.cache import background, dense_trunk, sparse_trunk
+from gala_worker.backends.cpu.cache.rollout import ActivationCache
+from gala_worker.model import PolicyNetwork, make_policy
 from gala_worker.model.flat import FlatState
 from images_and_vectors import BOTH, observe
 
@@ -29,7 +30,7 @@ POLICIES = pytest.mark.parametrize(
 )
 
 
-def build(space: spaces.Box, **settings: Any) -> tuple[ActorCritic, FlatState]:
+def build(space: spaces.Box, **settings: Any) -> tuple[PolicyNetwork, FlatState]:
     policy = make_policy(space, spaces.Discrete(6), Policy(**settings), seed=1)
     with torch.no_grad():
         # Heads of equal size, so that no gradient hides in the noise of another one.
@@ -64,7 +65,7 @@ def loss_of(parameters: Tensor, values: Tensor) -> Tensor:
     return (parameters.log_softmax(-1)[..., 2] * weights).sum() + (values[:STEPS] - 1.0).square().sum()
 
 
-def by_autograd(policy: ActorCritic, observations: list[Tensor], starts: list[Tensor]) -> tuple[Tensor, Tensor]:
+def by_autograd(policy: PolicyNetwork, observations: list[Tensor], starts: list[Tensor]) -> tuple[Tensor, Tensor]:
     state = policy.initial_state(BATCH)
     parameters, values = [], []
     for observation, start in zip(observations, starts, strict=True):

@@ -10,9 +10,9 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-from gala_worker.model.cache import dense_trunk, products, sparse_convolution
-from gala_worker.model.cache.activations import Activations, allocate_activations
-from gala_worker.model.cache.sparse_trunk import SparseTrunk, find_changed_patches
+from gala_worker.backends.cpu.cache import dense_trunk, products, sparse_convolution
+from gala_worker.backends.cpu.cache.activations import Activations, allocate_activations
+from gala_worker.backends.cpu.cache.sparse_trunk import SparseTrunk, find_changed_patches
 from gala_worker.model.networks.network import Nature32, NatureWeights, to_patches
 
 STEPS, SIMULATORS = 3, 2

@@ -16,9 +16,9 @@ from collectors import build_collector
 from gala.errors import SimulatorError
 from gala.plan import plan
 from gala.spec import Environment, Hyperparameters, Policy, parse
+from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.algorithms.base import Algorithm
-from gala_worker.algorithms.updates.a2c import A2C
-from gala_worker.algorithms.updates.ppo import PPO
+from gala_worker.algorithms.ppo.rule import PPO
 from gala_worker.baselines.parameter_server import a3c, impala
 from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, RolloutBatch, RolloutLayout
 from gala_worker.baselines.parameter_server.impala_update import Impala

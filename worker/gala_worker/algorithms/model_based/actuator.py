@@ -8,7 +8,7 @@ from torch.nn import functional
 
 from gala_worker.environments.creation.control.correction import ACTION_KEY, compute_change
 from gala_worker.environments.spaces.packing import EntrySpace
-from gala_worker.model.policy import ActorCritic
+from gala_worker.model.policy import PolicyNetwork
 
 
 class Actuator:
@@ -17,7 +17,7 @@ class Actuator:
     All its actions have -1 and 1 for the environment's bounds.
     """
 
-    def __init__(self, policy: ActorCritic, space: object = None, reach: float | None = None) -> None:
+    def __init__(self, policy: PolicyNetwork, space: object = None, reach: float | None = None) -> None:
         """A correction needs the `space` of the policy's observations."""
         self._policy, self.reach = policy, reach
         if reach is not None:

@@ -16,8 +16,8 @@ from torch.nn import functional
 
 from gala_worker.algorithms.model_based.actuator import Actuator
 from gala_worker.algorithms.model_based.fitting import Examples, compress_rewards
-from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.networks.world import VALUE_GAIN, Move, World, WorldPredictor
+from gala_worker.system.hardware.transfer import upload
 
 MAX_HORIZON: Final = 32
 """The steps of a rollout, unless 3 / (1 - discount) are fewer."""

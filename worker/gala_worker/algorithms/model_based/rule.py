@@ -23,9 +23,9 @@ from gala_worker.algorithms.optimizers.adam import STEPS
 from gala_worker.algorithms.optimizers.averaged import AveragedAdam
 from gala_worker.algorithms.replay.experience import Experience
 from gala_worker.algorithms.replay.rewards.outliers import OutlierCheck
-from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.networks.world import MEMBERS, WorldPredictor
 from gala_worker.model.policy import ModelBasedActor
+from gala_worker.system.hardware.transfer import upload
 
 ROUND_STEPS: Final = 16
 ROUND_SEGMENTS: Final = 2048

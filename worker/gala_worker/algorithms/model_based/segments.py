@@ -11,8 +11,8 @@ from torch import Tensor
 
 from gala_worker.algorithms.replay.experience import Experience
 from gala_worker.algorithms.replay.steps.buffer import Steps
-from gala_worker.environments.spaces.tensors import upload
-from gala_worker.model.policy import ActorCritic
+from gala_worker.model.policy import PolicyNetwork
+from gala_worker.system.hardware.transfer import upload
 
 LENGTH: Final = 4
 """The steps over which the model is trained. With one, a noisy sensor would teach that every change fades."""
@@ -67,7 +67,7 @@ def draw(
     experience: Experience,
     neighbours: Mapping[str, Neighbours],
     count: int,
-    policy: ActorCritic,
+    policy: PolicyNetwork,
     reward_bounds: tuple[float, float],
 ) -> Segments:
     """Return `count` segments on the policy's device, half of them of recorded steps if there are any.

@@ -17,15 +17,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
-import numpy as np
-import numpy.typing as npt
 import torch
 from torch import Tensor
 
 from gala.spec import RunSpec
 from gala_worker.checkpointing.checkpoint import DAMPED_MOMENTUM, MOMENTUM
+from gala_worker.system.hardware.backend import Number
 from gala_worker.system.notices import notify
 
 DECAY: Final = 0.97
@@ -52,17 +51,25 @@ def is_enabled(spec: RunSpec) -> bool:
     return spec.gossip.mixing != "plain-average" if weight is None else weight > 0
 
 
+class Blend(NamedTuple):
+    """The factors of one update: m = DECAY * m + rate * d, and the step is own * d + averaged * m."""
+
+    rate: Number
+    own: Number
+    averaged: Number
+
+
 class SlowMomentum:
     """The moving average for `parameters` [P]. `average` [P] is its whole state."""
 
     def __init__(self, parameters: Tensor) -> None:
         self.average = torch.zeros_like(parameters, requires_grad=False)
         self.weight = 0.0
-        """A constant direction moves 1 + weight times as far as without momentum. At 0 the optimiser skips it."""
+        """A constant direction moves 1 + weight times as far as without momentum."""
         self.is_damped = True
         """False in a run that began with a = 1, under `gala-checkpoint/2`."""
-        self._own_share = 1.0
-        self._rate = 0.0
+        self.blend: Blend | None = None
+        """That of the next update; None at the weight 0."""
 
     def prepare(self, spec: RunSpec, updates: int) -> None:
         """Take the weight for the next update from the spec. `updates` came before that update."""
@@ -73,8 +80,9 @@ class SlowMomentum:
         if self.weight and not weight:
             self.average.zero_()  # it would be out of date when the run has several learners again
         self.weight = weight
-        self._own_share = (1 + weight) ** -DAMPING if self.is_damped else 1.0
-        self._rate = (1 - DECAY) * min(1.0, (updates + 1) / WARM_UP_UPDATES)
+        own = (1.0 + weight) ** -DAMPING if self.is_damped else 1.0
+        rate = (1 - DECAY) * min(1.0, (updates + 1) / WARM_UP_UPDATES)
+        self.blend = Blend(rate, own, 1 + weight - own) if weight else None
 
     def checkpoint_tensors(self) -> dict[str, Tensor]:
         """Return the state by checkpoint tensor name, which also tells the rule."""
@@ -92,15 +100,7 @@ class SlowMomentum:
             notify(f"the stored momentum has the shape {found} instead of {wanted}, and restarts at 0", source=__name__)
         return True
 
-    def extend_(self, direction: Tensor, block: slice) -> None:
-        """Enter one block of the direction into the average, then blend the two in `direction`."""
-        average = self.average[block].mul_(DECAY).add_(direction, alpha=self._rate)
-        direction.mul_(self._own_share).add_(average, alpha=1 + self.weight - self._own_share)
-
-    def extend_in_numpy_(self, direction: npt.NDArray[np.float32]) -> None:
-        """Like `extend_`, for the whole direction [P] on a CPU."""
-        average = self.average.numpy()
-        average *= DECAY
-        average += self._rate * direction
-        direction *= self._own_share
-        direction += (1 + self.weight - self._own_share) * average
+    def extend_(self, direction: Tensor, blend: Blend, is_made: Tensor) -> None:
+        """Enter the direction [P] into the average, then blend the two in `direction`. It is 0 unless it `is_made`."""
+        self.average.mul_(torch.where(is_made, DECAY, 1.0)).addcmul_(direction, torch.as_tensor(blend.rate))
+        direction.mul_(blend.own).addcmul_(self.average, torch.as_tensor(blend.averaged))

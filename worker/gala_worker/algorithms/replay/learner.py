@@ -20,14 +20,14 @@ from torch import Tensor
 from gala.formats.notices import Kind
 from gala.plan import RunPlan
 from gala.spec.learning import FIRST_STEPS, count_warm_up
-from gala_worker.algorithms.base import PolicySetup, Setup
+from gala_worker.algorithms.base import PolicySetup, Setup, StepKeeper
 from gala_worker.algorithms.gossiping import GossipAlgorithm
 from gala_worker.algorithms.optimizers.adam import STEPS
 from gala_worker.algorithms.replay.experience import Experience
 from gala_worker.algorithms.replay.pace import DUE_EXCHANGE_STEPS, EXCHANGE_STEPS, Pace
 from gala_worker.algorithms.replay.steps.reader import StepReader
 from gala_worker.algorithms.replay.update_rule import UpdateRule
-from gala_worker.algorithms.updates.a2c import scheduled_learning_rate
+from gala_worker.algorithms.updates.schedules import scheduled_learning_rate
 from gala_worker.checkpointing.state import Counters
 from gala_worker.rollout import Stepper
 from gala_worker.rollout.rewards import clips_rewards
@@ -58,7 +58,7 @@ class ReplayUpdate:
         return {name: each if isinstance(each, int) else float(each) for name, each in self.fields.items()}
 
 
-class ReplayLearner(GossipAlgorithm):
+class ReplayLearner(GossipAlgorithm, StepKeeper):
     """A gossip actor-learner that learns from stored steps."""
 
     def __init__(self, setup: Setup, acting: PolicySetup, rule: UpdateRule) -> None:

@@ -1,1 +1,1 @@
-"""The local update rules, A2C and PPO, with their targets, losses and gradients."""
+"""The targets, losses, scales and schedules that several update rules share."""

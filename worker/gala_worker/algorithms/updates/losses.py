@@ -8,6 +8,8 @@ from typing import Final, Literal, NamedTuple
 import torch
 from torch import Tensor
 
+from gala_worker.system.hardware.backend import Number
+
 NORMALISATION_EPSILON: Final = 1e-8
 """Added to the standard deviation by which PPO divides advantages."""
 
@@ -30,7 +32,7 @@ def a2c_loss(
     valid: Tensor,
     *,
     value_coefficient: float,
-    entropy_coefficient: float,
+    entropy_coefficient: Number,
     reduction: Literal["mean", "sum"] = "mean",
     objective: Callable[[Tensor, Tensor], Tensor] = torch.mul,
 ) -> A2CLoss:
@@ -62,7 +64,7 @@ def a2c_loss(
 
 
 def make_clipped_objective(
-    behaviour_log_prob: Tensor, valid: Tensor, clip_range: float | Tensor
+    behaviour_log_prob: Tensor, valid: Tensor, clip_range: Number
 ) -> Callable[[Tensor, Tensor], Tensor]:
     """Return the `objective` with which `a2c_loss` is PPO's loss (equation 7). Advantages are used as given.
 
@@ -79,7 +81,7 @@ def make_clipped_objective(
 
 
 def normalise_advantages(
-    advantages: Tensor, valid: Tensor, scale: float | None = None, centre: float | None = None
+    advantages: Tensor, valid: Tensor, scale: Number | None = None, centre: Number | None = None
 ) -> Tensor:
     """Standardise advantages of any shape by the mean and standard deviation of the valid entries.
 
@@ -88,12 +90,12 @@ def normalise_advantages(
     # Masked sums, because selecting the valid entries would make the host wait for a GPU.
     count = valid.sum()
     centred = advantages - (torch.where(valid, advantages, 0.0).sum() / count if centre is None else centre)
-    deviation = scale or (torch.where(valid, centred, 0.0).square().sum() / (count - 1)).sqrt()
+    deviation = (torch.where(valid, centred, 0.0).square().sum() / (count - 1)).sqrt() if scale is None else scale
     return torch.where(count < 2, advantages, centred / (deviation + NORMALISATION_EPSILON))
 
 
 def measure_divergence(
-    log_prob: Tensor, behaviour_log_prob: Tensor, valid: Tensor, clip_range: float | Tensor
+    log_prob: Tensor, behaviour_log_prob: Tensor, valid: Tensor, clip_range: Number
 ) -> tuple[Tensor, Tensor]:
     """Return the approximate KL from the behaviour policy, and the share of ratios outside the clip range.
 

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
+import numpy.typing as npt
 
-from gala_worker.model.numpy.numpy_distributions import Array
+Array = npt.NDArray[Any]
 
 HIDDEN: Final = 30.0
 """A number is hidden by one that is this many times as large."""

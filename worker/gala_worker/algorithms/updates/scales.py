@@ -21,9 +21,10 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from gala_worker.algorithms.updates.quiet import QuietStates
-from gala_worker.model.numpy.numpy_distributions import Array
+from gala_worker.algorithms.updates.quiet import Array, QuietStates
+from gala_worker.algorithms.updates.returns import Targets
 from gala_worker.rollout import Rollout
+from gala_worker.system.hardware.transfer import download, upload
 
 SCALES: Final = "optimizer.advantage_scales"
 """In a checkpoint, `[4]` float64: the steps, the variance, the largest advantage and the rewards' divisor."""
@@ -86,6 +87,22 @@ class RunningScales:
         if (quiet := self._quiet.find(returns, valid, read_inputs, steps, change)) is None:
             return advantages
         return self._quiet.amplify(returns, advantages, quiet, steps, self._variance)
+
+    def weigh(self, rollout: Rollout, targets: Targets, read_vectors: Callable[[], Tensor | None]) -> Targets:
+        """Do what `add` does, with tensors. The host waits for a GPU, unless rewards are clipped."""
+        if rollout.reward_scale is None:
+            return targets
+
+        def read_inputs() -> Array | None:
+            vectors = read_vectors()
+            return None if vectors is None or vectors.ndim != 2 else download([vectors.float()])[0]
+
+        returns, advantages, valid = (each.ravel() for each in download((*targets, rollout.valid)))
+        with np.errstate(all="ignore"):
+            weighed = self.add(rollout, returns, advantages, valid, read_inputs)
+        if weighed is advantages:
+            return targets
+        return Targets(targets.returns, upload(weighed, rollout.valid.device).view_as(rollout.valid))
 
     def checkpoint_tensors(self) -> dict[str, Tensor]:
         """Return the state by checkpoint tensor name; none before the first advantages."""

@@ -24,9 +24,10 @@ from torch import Tensor
 
 from gala.errors import GossipError, UsageError
 from gala.plan import RunPlan
-from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, PolicySetup, Setup
-from gala_worker.algorithms.updates.a2c import A2C, Update
-from gala_worker.algorithms.updates.ppo import PPO
+from gala_worker.algorithms.a2c.rule import A2C
+from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, PolicySetup, Setup, make_collector
+from gala_worker.algorithms.ppo.rule import PPO
+from gala_worker.algorithms.updates.result import Update
 from gala_worker.baselines.allreduce.group_setup import GroupBuilder
 from gala_worker.baselines.allreduce.process_group import Collective, ProcessGroup, identify_device
 from gala_worker.baselines.allreduce.rendezvous import MAX_PACE_MS, RendezvousHello
@@ -125,7 +126,7 @@ class SynchronousA2C(Algorithm):
         self._lost_state_error = lost
 
     def begin(self, stepper: Stepper | None, counters: Counters) -> None:
-        self._collector = self.make_collector(stepper, self._spec, counters)
+        self._collector = make_collector(self, stepper, self._spec, counters)
         if len(self.plan.ranks) == 1:
             self._trace(counters)
 
@@ -176,7 +177,7 @@ class SynchronousA2C(Algorithm):
     # ---------------------------------------------------------------- the update rule, which `ppo` replaces
 
     def _make_learner(self, acting: PolicySetup) -> A2C | PPO:
-        return A2C(acting.policy, self.setup.flat, self.plan.spec.hyperparameters)
+        return A2C(acting.policy, self.setup.flat, self.plan.spec.hyperparameters, acting.backend)
 
     def _start_update(self, rollout: Rollout, counters: Counters) -> Finish:
         """Do the part of an update that precedes the first exchange, and return the rest."""

@@ -11,12 +11,13 @@ from __future__ import annotations
 import torch
 
 from gala_worker.algorithms.base import PolicySetup
-from gala_worker.algorithms.updates.a2c import Update
-from gala_worker.algorithms.updates.ppo import PPO
+from gala_worker.algorithms.ppo.batch_watch import watch_batch
+from gala_worker.algorithms.ppo.rule import PPO
+from gala_worker.algorithms.updates.result import Update
 from gala_worker.baselines.allreduce.a2c import Finish, SynchronousA2C
 from gala_worker.baselines.allreduce.process_group import ProcessGroup
 from gala_worker.checkpointing.state import Counters
-from gala_worker.rollout import Rollout
+from gala_worker.rollout import Rollout, Stepper
 from gala_worker.system import time_shares
 
 
@@ -26,13 +27,17 @@ class SynchronousPPO(SynchronousA2C):
     _learner: PPO
     _sends_gradient = False
 
+    def begin(self, stepper: Stepper | None, counters: Counters) -> None:
+        super().begin(stepper, counters)
+        watch_batch(self, self._collector)
+
     def step(self, counters: Counters, *, measure: bool) -> Update | None:
         self._learner.set_batch(self.mode.batch, self._collector)  # a new plan has discarded any update in progress
         return super().step(counters, measure=measure)
 
     def _make_learner(self, acting: PolicySetup) -> PPO:
         setup, hyper = self.setup, self.plan.spec.hyperparameters
-        return PPO(acting.policy, setup.flat, hyper, compute_type=acting.compute_type, seed=setup.me.seed)
+        return PPO(acting.policy, setup.flat, hyper, acting.backend, seed=setup.me.seed)
 
     def _leave_group(self, reason: str) -> None:
         super()._leave_group(reason)

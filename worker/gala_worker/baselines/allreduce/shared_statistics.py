@@ -20,7 +20,7 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from gala_worker.model import ActorCritic
+from gala_worker.model import PolicyNetwork
 from gala_worker.model.normalisation.vectors import Moments, decode_variance, encode_variance, merge_moments
 
 LARGE: Final = 2.0**116
@@ -30,7 +30,7 @@ LARGE: Final = 2.0**116
 class SharedStatistics:
     """The merging of one policy's observation statistics. Does nothing if the policy does not normalise."""
 
-    def __init__(self, policy: ActorCritic) -> None:
+    def __init__(self, policy: PolicyNetwork) -> None:
         self._normalisation = policy.normalisation
         self._features = 0 if self._normalisation is None else self._normalisation.mean.numel()
         self.num_elements = 0 if self._normalisation is None else 1 + 2 * self._features

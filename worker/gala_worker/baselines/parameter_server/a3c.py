@@ -18,9 +18,11 @@ import torch
 from torch import Tensor
 
 from gala import names
+from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.algorithms.base import WAIT_SECONDS, PolicySetup, Setup
 from gala_worker.algorithms.optimizers.rmsprop import Step
-from gala_worker.algorithms.updates.a2c import A2C, Update, scheduled_learning_rate
+from gala_worker.algorithms.updates.result import Update
+from gala_worker.algorithms.updates.schedules import scheduled_learning_rate
 from gala_worker.baselines.hub.contributions import Contribution
 from gala_worker.baselines.parameter_server.a3c_payload import PayloadLayout
 from gala_worker.baselines.parameter_server.base import ParameterServer, ParameterServerWorker
@@ -39,7 +41,7 @@ class A3CServer(ParameterServer):
     def __init__(self, setup: Setup, acting: PolicySetup) -> None:
         self._layout = PayloadLayout(acting.policy)
         super().__init__(setup, contribution_bytes=self._layout.num_bytes, inspect=self._layout.inspect)
-        self._learner = A2C(acting.policy, setup.flat, setup.plan.spec.hyperparameters)
+        self._learner = A2C(acting.policy, setup.flat, setup.plan.spec.hyperparameters, acting.backend)
         self._normalisation = acting.policy.normalisation
 
     @property
@@ -86,7 +88,7 @@ class ActorLearner(ParameterServerWorker):
     def __init__(self, setup: Setup, acting: PolicySetup) -> None:
         self._layout = PayloadLayout(acting.policy)
         super().__init__(setup, acting, contribution_bytes=self._layout.num_bytes)
-        self._learner = A2C(acting.policy, setup.flat, setup.plan.spec.hyperparameters)
+        self._learner = A2C(acting.policy, setup.flat, setup.plan.spec.hyperparameters, acting.backend)
         self._normalisation = acting.policy.normalisation
         if self._normalisation is not None:
             self._normalisation.track_recent()

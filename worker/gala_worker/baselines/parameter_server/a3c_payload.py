@@ -12,7 +12,7 @@ import torch
 from torch import Tensor
 
 from gala_worker.algorithms.updates.losses import A2CLoss
-from gala_worker.model import ActorCritic
+from gala_worker.model import PolicyNetwork
 from gala_worker.model.normalisation.vectors import Moments
 from gala_worker.transport.codec import as_bytes, is_finite
 from gala_worker.transport.messages import Reason, Refusal
@@ -33,7 +33,7 @@ class A3CPayload(NamedTuple):
 class PayloadLayout:
     """Encodes, decodes and validates contributions. All ranks of a run derive the same layout from the policy."""
 
-    def __init__(self, policy: ActorCritic) -> None:
+    def __init__(self, policy: PolicyNetwork) -> None:
         normalisation = policy.normalisation
         self._num_parameters = sum(
             each.numel() for name, each in policy.named_parameters() if name not in policy.frozen_tensors

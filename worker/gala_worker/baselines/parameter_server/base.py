@@ -20,8 +20,8 @@ from gala.errors import SimulatorError
 from gala.plan import RunPlan
 from gala.processes.restarts import REFUSAL
 from gala.support.rate_limited_log import RateLimitedLogger
-from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, PolicySetup, Setup
-from gala_worker.algorithms.updates.a2c import Update
+from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, PolicySetup, Setup, make_collector
+from gala_worker.algorithms.updates.result import Update
 from gala_worker.baselines.hub.client import BytesLike, HubClient
 from gala_worker.baselines.hub.contributions import Contribution
 from gala_worker.baselines.hub.server import HubServer
@@ -209,7 +209,7 @@ class ParameterServerWorker(Algorithm):
         self._hub.start()
 
     def begin(self, stepper: Stepper | None, counters: Counters) -> None:
-        self._collector = self.make_collector(stepper, self._spec, counters)
+        self._collector = make_collector(self, stepper, self._spec, counters)
 
     def step(self, counters: Counters, *, measure: bool) -> Update | None:
         time_shares.switch(time_shares.GOSSIP)

@@ -18,7 +18,7 @@ from torch import Tensor
 
 from gala.errors import MessageError
 from gala_worker.algorithms.base import WAIT_SECONDS, PolicySetup, Setup
-from gala_worker.algorithms.updates.a2c import Update
+from gala_worker.algorithms.updates.result import Update
 from gala_worker.baselines.hub.contributions import Contribution
 from gala_worker.baselines.parameter_server.base import ParameterServer, ParameterServerWorker
 from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, Arrays, RolloutBatch, RolloutLayout
@@ -47,7 +47,7 @@ class ImpalaLearner(ParameterServer):
         self._layout = _make_layout(setup, acting)
         self._num_rows = acting.num_rows
         super().__init__(setup, contribution_bytes=self._layout.num_bytes, inspect=self._layout.inspect)
-        self._learner = Impala(acting.policy, setup.flat, setup.plan.spec.hyperparameters, acting.compute_type)
+        self._learner = Impala(acting.policy, setup.flat, setup.plan.spec.hyperparameters, acting.backend)
         self._gathered: list[tuple[Contribution, Arrays]] = []
         """The decoded contributions for the next batch."""
 

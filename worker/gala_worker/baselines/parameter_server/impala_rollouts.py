@@ -24,7 +24,7 @@ from gala.errors import MessageError, NotFiniteError
 from gala_worker.environments.spaces.packing import MaskedSpace, PackedSpace
 from gala_worker.model.distributions import ActionDistribution
 from gala_worker.rollout import Rollout
-from gala_worker.rollout.actors import to_device
+from gala_worker.system.hardware.transfer import upload
 from gala_worker.transport.messages import Reason, Refusal
 
 Arrays = dict[str, npt.NDArray[Any]]
@@ -199,7 +199,7 @@ class RolloutLayout:
         """Copy decoded rollouts, in order, into one batch on `device`."""
 
         def joined(name: str, axis: int) -> Tensor:
-            return to_device(np.concatenate([arrays[name] for arrays in rollouts], axis), device, copy=False)
+            return upload(np.concatenate([arrays[name] for arrays in rollouts], axis), device, copy=False)
 
         names = [name for name in RolloutBatch._fields if name != "state"]
         state = joined("state", 0) if "state" in rollouts[0] else None

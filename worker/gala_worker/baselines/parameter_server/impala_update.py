@@ -7,17 +7,19 @@
 from __future__ import annotations
 
 import numpy as np
-import torch
 
 from gala.spec import Hyperparameters
-from gala_worker.algorithms.updates.a2c import A2C, Update, scheduled_entropy_coefficient
+from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.algorithms.updates.losses import a2c_loss
+from gala_worker.algorithms.updates.result import Update
+from gala_worker.algorithms.updates.schedules import scheduled_entropy_coefficient
 from gala_worker.baselines.parameter_server.impala_rollouts import RolloutBatch
 from gala_worker.baselines.parameter_server.vtrace import vtrace
-from gala_worker.model import ActorCritic
+from gala_worker.model import PolicyNetwork
 from gala_worker.model.batch import forward_batch
 from gala_worker.model.divergence import DivergenceFilter
 from gala_worker.model.flat import FlatState
+from gala_worker.system.hardware.backend import Backend
 
 
 class Impala:
@@ -25,16 +27,16 @@ class Impala:
 
     def __init__(
         self,
-        policy: ActorCritic,
+        policy: PolicyNetwork,
         flat: FlatState,
         hyperparameters: Hyperparameters,
-        compute_type: torch.dtype,
+        backend: Backend,
     ) -> None:
         self._policy = policy
         self._flat = flat
         self._hyper = hyperparameters
-        self._compute_type = compute_type
-        self._a2c = A2C(policy, flat, hyperparameters)
+        self._compute_type = backend.compute_type
+        self._a2c = A2C(policy, flat, hyperparameters, backend)
         self.optimizer = self._a2c.optimizer
 
     def update(self, batch: RolloutBatch, progress: float, *, measure_update: bool = False) -> Update:

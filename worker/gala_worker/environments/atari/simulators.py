@@ -124,12 +124,26 @@ class AtariSimulators(WithoutAttributes):
 
     def step(self, actions: npt.NDArray[Any]) -> Transition:
         """Advance every emulator by four frames. See `Simulators.step`; the transition's arrays are not reused."""
-        env = self._env or self._require_env()
+        return self._finish_step(*(self._env or self._require_env()).step(self._replace_actions(actions)))
+
+    def send(self, actions: npt.NDArray[Any]) -> None:
+        """Start a `step` on the emulators' own threads. They must be native, and not for an evaluation."""
+        assert isinstance(self._env, AtariVectorEnv)
+        self._env.send(self._replace_actions(actions))  # type: ignore[no-untyped-call]
+
+    def receive(self) -> Transition:
+        """Wait for the end of that step."""
+        assert isinstance(self._env, AtariVectorEnv)
+        return self._finish_step(*self._env.recv())
+
+    def _replace_actions(self, actions: npt.NDArray[Any]) -> npt.NDArray[Any]:
         if self._pressing_fire is not self._none:
-            actions = np.where(self._pressing_fire, self._fire or 0, actions)
-        elif self._bounds is not None:
-            actions = np.clip(actions, *self._bounds)
-        observations, rewards, terminated, truncated, info = env.step(actions)
+            return np.where(self._pressing_fire, self._fire or 0, actions)
+        return actions if self._bounds is None else np.clip(actions, *self._bounds)
+
+    def _finish_step(
+        self, observations: Any, rewards: Any, terminated: Flags, truncated: Flags, info: Any
+    ) -> Transition:
         self._log.record(rewards)
         valid = self._all if self._forced is self._none else ~self._forced
         transition = Transition(

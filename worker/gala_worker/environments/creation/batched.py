@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import cached_property
@@ -25,7 +26,8 @@ from gala_worker.environments.creation.native import (
 )
 from gala_worker.environments.infos import NUMBERS_KEY, InfoTally
 from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker
-from gala_worker.environments.spaces.tensors import find_device, is_tensor, list_leaves, map_leaves, to_host, upload
+from gala_worker.environments.spaces.tensors import find_device, is_tensor, list_leaves, map_leaves, to_host
+from gala_worker.system.hardware.transfer import upload
 from gala_worker.system.user_code.seeding import seed_global_rngs
 
 FINAL_KEY: Final = "final_observations"
@@ -59,6 +61,7 @@ class SafeVectorEnv(VectorEnv[Any, Any, Any]):
         self._resetting = self._none
         self._previous: Any = None
         self._has_warned = False
+        self._queued: list[Any] = []
 
     @cached_property
     def _batch_checker(self) -> ObservationChecker:
@@ -69,12 +72,35 @@ class SafeVectorEnv(VectorEnv[Any, Any, Any]):
             seed_global_rngs(seed)
         self.first_observations, infos = self.vector.reset(seed=seed)
         self._tally.restart()
+        self._queued.clear()
         self._resetting = self._none
         return self._conform(self.first_observations, self._none, self._none), self._read_masks(infos, self._none)
 
     def step(self, actions: Any) -> tuple[Any, Any, Any, Any, dict[str, Any]]:
-        observations, rewards, terminated, truncated, infos = self.vector.step(actions)
-        on_device, ended = is_tensor(actions), terminated | truncated
+        return self._finish(*self.vector.step(actions), on_device=is_tensor(actions))
+
+    def queue_step(self, actions: Any) -> tuple[Any, Any, Any]:
+        """Step with a tensor, without a wait. Return the observations, terminations and truncations as they are."""
+        observations, *results, infos = self.vector.call_step(actions)
+        kept, final = self._tally.select(infos), _get_final(infos)
+        if isinstance(infos, Mapping) and self._reads_masks:
+            kept |= {name: infos[name] for name in (MASK_KEY, f"_{MASK_KEY}") if name in infos}
+        self._queued.append(map_leaves(_copy, ((*results, kept), final)))  # the environment may reuse its own
+        return observations, results[1], results[2]
+
+    def finish_steps(self, further: Any = ()) -> tuple[list[tuple[Any, ...]], Any]:
+        """Wait once. Return what `step` would have, without observations, and the tensors `further` as arrays."""
+        queued, self._queued, steps = self._queued, [], []
+        on_host, further = to_host((tuple(each[0] for each in queued), tuple(further)))
+        for (*results, infos), (_, final) in zip(on_host, queued, strict=True):
+            infos = infos if final is None else infos | {FINAL_KEYS[0]: final}
+            steps.append(self._finish(None, *self.vector.read_results(results), infos, on_device=True))
+        return steps, further
+
+    def _finish(
+        self, observations: Any, rewards: Any, terminated: Flags, truncated: Flags, infos: Any, *, on_device: bool
+    ) -> tuple[Any, Any, Any, Any, dict[str, Any]]:
+        ended = terminated | truncated
         restarted, last = (ended, self._none) if self.resets_at_once else (None, ended)
         if not on_device:
             observations = self._conform(observations, terminated & last, last)
@@ -161,6 +187,10 @@ class SafeVectorEnv(VectorEnv[Any, Any, Any]):
         if rows and not any(row is None for row in rows):
             return stack_rows(self.single_observation_space, [self._row_checker.conform(row) for row in rows])
         return None
+
+
+def _copy(value: Any) -> Any:
+    return value.detach().clone() if is_tensor(value) else copy.deepcopy(value)
 
 
 def _as_list(infos: Any) -> Any:

@@ -23,11 +23,13 @@ from gymnasium.vector.utils import batch_space, concatenate, create_empty_array
 from gala.errors import SimulatorError
 from gala.spec import Environment
 from gala_worker.environments.attributes import iter_layers, read_attribute
+from gala_worker.environments.base import Flags
 from gala_worker.environments.creation.lookup import FIELD, accepts_keyword, load_creator
 from gala_worker.environments.creation.playground import PlaygroundEnv, is_playground
 from gala_worker.environments.creation.single import apply_wrappers, check_spaces, suppress_close_errors
 from gala_worker.environments.spaces.masks import MASK_KEY
-from gala_worker.environments.spaces.tensors import find_device, is_tensor, map_leaves, to_host, upload
+from gala_worker.environments.spaces.tensors import find_device, is_tensor, map_leaves, to_host
+from gala_worker.system.hardware.transfer import upload
 from gala_worker.system.notices import notify
 
 if TYPE_CHECKING:
@@ -163,6 +165,11 @@ class NativeEnv(_Forwarding):
 
     def step(self, actions: Any) -> tuple[Any, Any, Any, Any, Any]:
         """Step the environment, and return its rewards and flags as new arrays [B], since it may reuse its own."""
+        result = self.call_step(actions)
+        return result[0], *self.read_results(to_host(tuple(result[1:4]))), result[4]
+
+    def call_step(self, actions: Any) -> Any:
+        """Step the environment, and return its five results as they are."""
         try:
             if (device := self.tensor_device) is None:
                 result = self.vector.step(actions)
@@ -179,10 +186,12 @@ class NativeEnv(_Forwarding):
                 f"{self._id} follows the old Gym API, not Gymnasium's: step() returned {len(result)} values; return "
                 "`observations, rewards, terminated, truncated, {}`"
             )
+        return result
+
+    def read_results(self, values: Any) -> tuple[Any, Flags, Flags]:
+        """Return a step's rewards, terminations and truncations, which are on the host, as new arrays [B]."""
         arrays = []
-        for name, value, dtype in zip(
-            ("rewards", "terminated", "truncated"), _download(result[1:4]), "d??", strict=True
-        ):
+        for name, value, dtype in zip(("rewards", "terminated", "truncated"), values, "d??", strict=True):
             array = np.asarray(value).astype(dtype)
             if array.size != self.num_envs:
                 raise SimulatorError(
@@ -190,21 +199,13 @@ class NativeEnv(_Forwarding):
                     f"[{self.num_envs}]; return one value per simulator"
                 )
             arrays.append(array.reshape(-1))
-        return result[0], arrays[0], arrays[1], arrays[2], result[4]
+        return arrays[0], arrays[1], arrays[2]
 
 
 def _leave_inference_mode() -> Any:
     """Return a context for the environment's code. Its tensors could not be changed later if made in that mode."""
     module = sys.modules.get("torch")
     return module.inference_mode(False) if module and module.is_inference_mode_enabled() else nullcontext()
-
-
-def _download(values: Any) -> Any:
-    """Return the values on the host. Tensors of one shape and GPU are copied together, so that the host waits once."""
-    first = values[0]
-    if all(is_tensor(each) and (each.shape, each.device) == (first.shape, first.device) for each in values):
-        return to_host(tuple(values) if first.is_cpu else sys.modules["torch"].stack([each.float() for each in values]))
-    return to_host(tuple(values))
 
 
 def select_row(space: gymnasium.Space[Any], batch: Any, index: int) -> Any:

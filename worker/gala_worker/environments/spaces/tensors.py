@@ -18,6 +18,7 @@ from gala.errors import SimulatorError
 from gala_worker.environments.base import Flags
 from gala_worker.environments.spaces.observations import split_image_shape
 from gala_worker.environments.spaces.packing import Keys, MaskedSpace, PackedSpace, RawSpace, list_entries
+from gala_worker.system.hardware.transfer import download, upload
 
 if TYPE_CHECKING:
     import torch
@@ -54,23 +55,21 @@ def find_device(tree: Any) -> torch.device | None:
 
 
 def to_host(tree: Any) -> Any:
-    """Replace the tensors and JAX arrays in nested dictionaries and tuples with arrays. CPU tensors are not copied."""
-    return map_leaves(_to_array, tree)
+    """Replace the tensors and JAX arrays in nested dictionaries and tuples with arrays. CPU tensors are not copied.
+
+    The host waits once for all tensors on a GPU.
+    """
+    if isinstance(tree, np.ndarray):
+        return tree
+    if not (tensors := list(filter(is_tensor, list_leaves(tree)))):
+        return map_leaves(_to_array, tree)
+    arrays = iter(download(tensors))
+    return map_leaves(lambda leaf: next(arrays) if is_tensor(leaf) else _to_array(leaf), tree)
 
 
 def _to_array(value: Any) -> Any:
-    if not is_tensor(value):
-        # Each operation on a JAX array, such as reading one row, would be dispatched to its device.
-        return np.array(value) if isinstance(value, getattr(sys.modules.get("jax"), "Array", ())) else value
-    return (value.float() if value.dtype is sys.modules["torch"].bfloat16 else value).numpy(force=True)
-
-
-def upload(array: Any, device: torch.device) -> Tensor:
-    """Return a copy of an array on the device. The host does not wait for a GPU."""
-    import torch
-
-    tensor = torch.from_numpy(np.array(array))
-    return tensor.pin_memory().to(device, non_blocking=True) if device.type == "cuda" else tensor.to(device)
+    # Each operation on a JAX array, such as reading one row, would be dispatched to its device.
+    return np.array(value) if isinstance(value, getattr(sys.modules.get("jax"), "Array", ())) else value
 
 
 class DeviceAdapter:

@@ -11,10 +11,10 @@ from typing import Final
 import torch
 from torch import Tensor
 
+from gala_worker.backends.cpu.cache.rollout import ActOutput
 from gala_worker.evaluation.checks.differences import MAX_RELATIVE_ERROR, compare_outputs
 from gala_worker.evaluation.results.outcomes import describe_error
-from gala_worker.model import ActorCritic
-from gala_worker.model.cache.rollout import ActOutput
+from gala_worker.model import PolicyNetwork
 
 ROWS_PER_STEP: Final = 4
 MIN_ROWS: Final = 32
@@ -24,7 +24,7 @@ MIN_ROWS: Final = 32
 class BatchCheck:
     """Compares a policy's outputs for an evaluation's observations in one batch with those for each of them alone."""
 
-    def __init__(self, policy: ActorCritic) -> None:
+    def __init__(self, policy: PolicyNetwork) -> None:
         self._policy = policy
         self._rows: list[Tensor] = []
         self._steps = 0
@@ -74,8 +74,8 @@ class BatchCheck:
 
 
 @torch.no_grad()
-def act_singly(policy: ActorCritic, observations: Tensor, state: Tensor | None, starts: Tensor) -> ActOutput:
-    """Run the policy on each of the observations [B, ...] alone. See `ActorCritic.forward` for the arguments."""
+def act_singly(policy: PolicyNetwork, observations: Tensor, state: Tensor | None, starts: Tensor) -> ActOutput:
+    """Run the policy on each of the observations [B, ...] alone. See `PolicyNetwork.forward` for the arguments."""
     rows = [slice(i, i + 1) for i in range(len(observations))]
     outputs = [policy(observations[row], None if state is None else state[row], starts[row]) for row in rows]
     next_state = None if outputs[0].state is None else torch.cat([each.state for each in outputs])

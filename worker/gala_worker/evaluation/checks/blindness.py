@@ -13,7 +13,7 @@ import torch
 from torch import Tensor, nn
 
 from gala.errors import NEW_RUN
-from gala_worker.model import ActorCritic
+from gala_worker.model import PolicyNetwork
 from gala_worker.model.networks.custom import CustomTrunk
 from gala_worker.model.networks.network import Mlp, Nature32, SmallCnn
 
@@ -27,7 +27,7 @@ MAX_STEPS: Final = 128
 class BlindnessCheck:
     """Samples an evaluation's observations evenly, and counts those to which the actor's first layer responds."""
 
-    def __init__(self, policy: ActorCritic) -> None:
+    def __init__(self, policy: PolicyNetwork) -> None:
         self._policy, self._layers = policy, _list_first_layers(policy.trunk)
         self._batches: list[Tensor] = []
         self._steps, self._stride = 0, 1

@@ -119,15 +119,12 @@ def _describe_unsupported_gpu(device: torch.device) -> str:
 
 
 def configure_torch(device: torch.device) -> None:
-    """Configure this process's arithmetic and allocator; on a GPU, enable TF32 and cuDNN autotuning."""
+    """Configure this process's arithmetic and allocator. TF32 and cuDNN keep the settings of a user's code."""
     # Denormal numbers make a multiplication a hundred times slower and add no useful accuracy.
     torch.set_flush_denormal(True)
     _keep_freed_memory()
     if device.type == "cuda":
         torch.cuda.set_device(device)
-        torch.backends.cuda.matmul.allow_tf32 = True
-        torch.backends.cudnn.allow_tf32 = True
-        torch.backends.cudnn.benchmark = True
         _disable_triton_overrides()
 
 

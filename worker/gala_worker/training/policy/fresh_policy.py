@@ -22,7 +22,7 @@ from gala.errors import describe_exception
 from gala.processes.child import receive_from_parent, send_to_parent
 from gala.spec import RunSpec
 from gala_worker.environments.creation.control.correction import LOG_STD_SHIFT
-from gala_worker.model import ActorCritic
+from gala_worker.model import PolicyNetwork
 from gala_worker.model.flat import FlatState
 from gala_worker.model.policy import make_run_policy
 from gala_worker.system.processes.child_process import UserCodeChild
@@ -43,7 +43,7 @@ class Blueprint(NamedTuple):
     directory: Path
     """The working directory in which the learner built its own."""
 
-    def build(self, adjust: Callable[[ActorCritic], None] = lambda policy: None) -> ActorCritic:
+    def build(self, adjust: Callable[[PolicyNetwork], None] = lambda policy: None) -> PolicyNetwork:
         """Build the policy on the CPU; see `make_policy`."""
         spec, spaces = self.spec, (self.observation_space, self.action_space)
         log_std = spec.policy.initial_log_std + (LOG_STD_SHIFT if spec.environment.corrected else 0.0)
@@ -67,7 +67,7 @@ class FreshPolicy:
         self._in_use = threading.Lock()
         """Held during a question, since the learner may call `close` from another thread."""
 
-    def ask[Answer](self, question: Callable[[ActorCritic], Answer]) -> Answer | None:
+    def ask[Answer](self, question: Callable[[PolicyNetwork], Answer]) -> Answer | None:
         """Return `question(policy)`, or None after a logged failure. Both must be picklable."""
         try:
             return self._ask_child(question) if self.blueprint.custom_networks else question(self.blueprint.build())
@@ -91,7 +91,7 @@ class FreshPolicy:
             )
         return self._child
 
-    def _ask_child[Answer](self, question: Callable[[ActorCritic], Answer]) -> Answer | None:
+    def _ask_child[Answer](self, question: Callable[[PolicyNetwork], Answer]) -> Answer | None:
         child = self._open_child()
         try:
             with self._in_use:
@@ -113,7 +113,7 @@ class FreshPolicy:
                 child.close()
 
 
-def compute_stored_outputs(tensors: Mapping[str, Tensor], observations: Tensor, policy: ActorCritic) -> Tensor:
+def compute_stored_outputs(tensors: Mapping[str, Tensor], observations: Tensor, policy: PolicyNetwork) -> Tensor:
     """Load a model's `tensors` as an evaluation does, and return its action parameters [N, A'] for observations."""
     FlatState(policy.eval(), policy.gossiped_buffers()).load(tensors)
     with torch.no_grad():

@@ -19,7 +19,7 @@ from torch import Tensor
 from gala.errors import SimulatorError
 from gala.support import atomic
 from gala_worker.checkpointing.frozen_weights import ROUNDING, compute_fingerprint, make_waves
-from gala_worker.model import ActorCritic
+from gala_worker.model import PolicyNetwork
 from gala_worker.model.actor import read_tensors
 from gala_worker.model.networks import encoders
 from gala_worker.model.networks.unfreezing import unfreezes_elsewhere
@@ -33,7 +33,7 @@ FINGERPRINTS_FILE: Final = ".fingerprints"
 WAIT_SECONDS: Final = 60.0
 
 
-def classify_frozen_tensors(fresh: FreshPolicy, policy: ActorCritic, *, is_first: bool, folder: Path | None) -> None:
+def classify_frozen_tensors(fresh: FreshPolicy, policy: PolicyNetwork, *, is_first: bool, folder: Path | None) -> None:
     """Set `thawed_tensors` and `sent_tensors` of a newly built policy, and update its `frozen_tensors`.
 
     Args:
@@ -103,7 +103,7 @@ def _list_differing(fresh: FreshPolicy, ours: dict[str, Tensor], is_first: bool,
     return differing
 
 
-def compute_fingerprints(policy: ActorCritic) -> dict[str, Tensor]:
+def compute_fingerprints(policy: PolicyNetwork) -> dict[str, Tensor]:
     """Return for each frozen tensor and each encoder's output float64 [3]: its norm and two fixed projections."""
     frozen = {name: tensor for name, tensor in read_tensors(policy).items() if name in policy.frozen_tensors}
     frozen |= {} if policy.encoders is None else policy.encoders.list_trial_features()

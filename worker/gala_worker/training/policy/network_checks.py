@@ -27,7 +27,7 @@ from gala.formats.notices import Kind
 from gala.processes.restarts import REFUSAL
 from gala_worker.algorithms.base import UpdateResult
 from gala_worker.evaluation.checks.differences import compare_outputs
-from gala_worker.model import ActorCritic
+from gala_worker.model import PolicyNetwork
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Consumer
 from gala_worker.system.notices import notify
@@ -50,7 +50,7 @@ MIN_REMAINING: Final = 3.0
 class NetworkChecks(Check):
     """Runs the checks when they are due."""
 
-    def __init__(self, policy: ActorCritic, flat: FlatState, consumer: Consumer, fresh: FreshPolicy | None) -> None:
+    def __init__(self, policy: PolicyNetwork, flat: FlatState, consumer: Consumer, fresh: FreshPolicy | None) -> None:
         """Prepare the checks. Without `fresh` the stored model is not checked: one learner of a run does that."""
         self._policy, self._flat, self._consumer = policy, flat, consumer
         self._fresh, self._first_progress = fresh, math.inf
@@ -116,7 +116,9 @@ class NetworkChecks(Check):
             else:
                 check()  # it seeds this process's RNG for a moment
 
-    def _check_stored_model(self, fresh: FreshPolicy, question: Callable[[ActorCritic], Tensor], live: Tensor) -> None:
+    def _check_stored_model(
+        self, fresh: FreshPolicy, question: Callable[[PolicyNetwork], Tensor], live: Tensor
+    ) -> None:
         stored = fresh.ask(question)
         fresh.close()  # a forward pass may have left state in the copy
         if stored is not None and (difference := compare_outputs(self._policy.actions, live, stored)).is_significant:

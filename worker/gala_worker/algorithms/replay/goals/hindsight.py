@@ -26,8 +26,8 @@ from gala_worker.algorithms.replay.steps.buffer import ReplayBuffer, Steps
 from gala_worker.environments import Simulators
 from gala_worker.environments.base import Flags
 from gala_worker.environments.goals import ACHIEVED, GOAL_KEYS
-from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.divergence import DivergenceFilter
+from gala_worker.system.hardware.transfer import upload
 
 SHARE: Final = 0.8
 """The share of a minibatch that gets new goals: the paper's four for each real one."""

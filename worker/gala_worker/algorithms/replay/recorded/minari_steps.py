@@ -22,7 +22,7 @@ from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.observations import abbreviate_space, is_text, walk_space
 from gala_worker.environments.spaces.rewards import narrow_rewards
 from gala_worker.environments.spaces.tensors import list_leaves, map_leaves
-from gala_worker.model.policy import ActorCritic
+from gala_worker.model.policy import PolicyNetwork
 from gala_worker.model.scaling import compute_action_scaling, describe_bounds
 from gala_worker.system.notices import notify
 
@@ -35,7 +35,7 @@ class MinariSteps:
         location: str,
         subject: str,
         adapter: SpaceAdapter,
-        policy: ActorCritic,
+        policy: PolicyNetwork,
         *,
         keeps_terminal: bool = False,
     ) -> None:

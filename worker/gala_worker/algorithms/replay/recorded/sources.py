@@ -24,8 +24,8 @@ from gala_worker.algorithms.replay.steps.reader import drop_non_finite
 from gala_worker.algorithms.replay.steps.spaces import OtherSpacesError, check_spaces, describe_spaces
 from gala_worker.algorithms.replay.storage import parts, stale_steps
 from gala_worker.environments import Simulators
-from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.divergence import GROUPS, DivergenceFilter
+from gala_worker.system.hardware.transfer import upload
 from gala_worker.system.notices import notify
 
 log = logging.getLogger(__name__)

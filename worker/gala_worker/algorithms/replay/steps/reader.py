@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from itertools import batched
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -16,8 +17,9 @@ from gala_worker.algorithms.replay.steps.episodes import EpisodeCounter
 from gala_worker.environments.base import Flags, Transition
 from gala_worker.environments.pool.simulators import Rows
 from gala_worker.environments.spaces.tensors import to_host
-from gala_worker.model import ActorCritic
+from gala_worker.model import PolicyNetwork
 from gala_worker.model.transitions import RawOutcomes, select_transitions
+from gala_worker.rollout.actors import clear_rows
 from gala_worker.rollout.stepper import ALL, Stepper
 from gala_worker.system import time_shares
 from gala_worker.system.notices import notify
@@ -33,6 +35,10 @@ class Arrival(NamedTuple):
     """The rows that have moved, also those that made no real step."""
 
 
+type _Joined = tuple[Rows, int, tuple[Steps, Flags, dict[int, Any]]]
+"""The rows that have moved, their number, and the result of `StepReader._join`."""
+
+
 class StepReader:
     """Acts for every simulator as soon as it has answered. Owned by the learner thread."""
 
@@ -45,7 +51,8 @@ class StepReader:
         self._before, self._starts = to_host(stepper.first_observations).copy(), np.ones(size, np.bool_)
         """[B, ...], the inputs of the steps that are under way."""
         self._chosen: list[npt.NDArray[Any]] = []
-        """The distributions' parameters and the actions [B, ...] of those steps; empty before the first."""
+        """The actions and their distributions' parameters [B, ...] of those steps; empty before the first."""
+        self._unobserved = 0
         self._bad_data: str | None = None
 
     @property
@@ -64,28 +71,67 @@ class StepReader:
             time_shares.switch(time_shares.ACTING)
             if is_first := not self._chosen:
                 stepper.actor.begin(is_fixed=False)
-                self._act(stepper.actor.read(stepper.first_observations, None), self._starts, ALL)
-            rows, step = stepper.receive(when_idle)
-            observations, size = stepper.read_observations(step), size - len(step.valid)
-            if step.lost is not None or stepper.suspicion is not None:
-                self._judge_failures(rows, step)
-            steps, ended, last = self._join(rows, step, to_host(observations))
-            if (observer := stepper.observer) is not None:
-                observer.hold_step(observations, rows, step)
-                if is_first:  # the scale is still unknown
-                    observer.update()
-            self._act(observations, step.starts, rows)
-            if observer is not None:
-                observer.update()
-            kept = self._drop_non_finite(self._change_rewards(steps, ended, last))
-            time_shares.switch(time_shares.OTHER)
-            yield Arrival(kept, steps.size, rows)
+                for turn in stepper.turns:
+                    choice = stepper.act(stepper.actor.read(self._before[turn].copy(), None), self._starts[turn], turn)
+                    self._remember(turn, self._before[turn], self._starts[turn], *to_host(choice[:2]))
+            count = min(stepper.backend.statistics_steps, -(-size // len(self._starts)))
+            arrivals = (
+                self._read_queue(count)
+                if stepper.can_queue and not is_first
+                else [self._read_step(when_idle, is_first)]
+            )
+            self._unobserved += len(arrivals)
+            if stepper.observer is not None and self._unobserved >= stepper.backend.statistics_steps:
+                self._unobserved = 0
+                stepper.observer.update()
+            for rows, made, (steps, ended, last) in arrivals:
+                size -= made
+                kept = self._drop_non_finite(self._change_rewards(steps, ended, last))
+                time_shares.switch(time_shares.OTHER)
+                yield Arrival(kept, steps.size, rows)
 
-    def _act(self, observations: Any, starts: Flags, rows: Rows) -> None:
-        self._before[rows], self._starts[rows] = to_host(observations), starts
-        choice = self.stepper.act(observations, starts, rows)
-        chosen = [to_host(choice.parameters), to_host(choice.actions)]
-        self._chosen = self._chosen or [np.empty_like(each) for each in chosen]
+    def _read_step(self, when_idle: Callable[[], None], is_first: bool) -> _Joined:
+        """Receive a step, and act on it. The host waits for a GPU's actions."""
+        stepper = self.stepper
+        rows, step = stepper.receive(when_idle)
+        observations, after, cleared = (
+            stepper.read_observations(step),
+            to_host(step.observations),
+            stepper.find_cleared(step),
+        )
+        after = after.copy() if cleared is None else clear_rows(after, cleared)
+        joined = self._take(rows, step, observations, after)
+        if is_first and stepper.observer is not None:  # the scale is still unknown
+            stepper.observer.update()
+        choice = stepper.act(observations, step.starts, rows)
+        self._remember(rows, after, step.starts, *to_host(choice[:2]))
+        return joined
+
+    def _read_queue(self, count: int) -> list[_Joined]:
+        """Make `count` steps of a simulator on the GPU, and then wait once for all that the buffer needs."""
+        stepper, made, joined = self.stepper, [], []
+        for _ in range(count):
+            observations = stepper.queue_step()[0].clone()
+            choice = stepper.act(observations, self._starts, ALL)  # there is no memory to reset
+            made += [observations, *choice[:2]]
+        steps, arrays = stepper.finish_steps(*made)
+        for step, observations, (after, *chosen) in zip(steps, made[::3], batched(arrays, 3, strict=True), strict=True):
+            joined.append(self._take(ALL, step, observations, after))
+            self._remember(ALL, after, step.starts, *chosen)
+        return joined
+
+    def _take(self, rows: Rows, step: Transition, observations: Any, after: npt.NDArray[Any]) -> _Joined:
+        """Take a step whose observations are given both as the actor's batch and as an array."""
+        if step.lost is not None or self.stepper.suspicion is not None:
+            self._judge_failures(rows, step)
+        if self.stepper.observer is not None:
+            self.stepper.observer.hold_step(observations, rows, step)
+        return rows, len(step.valid), self._join(rows, step, after)
+
+    def _remember(self, rows: Rows, observations: npt.NDArray[Any], starts: Flags, *chosen: npt.NDArray[Any]) -> None:
+        """Note the inputs, the actions and their distributions' parameters with which the steps of `rows` have begun."""
+        self._before[rows], self._starts[rows] = observations, starts
+        self._chosen = self._chosen or [np.empty((len(self._starts), *it.shape[1:]), it.dtype) for it in chosen]
         self._chosen[0][rows], self._chosen[1][rows] = chosen
 
     def _join(self, rows: Rows, step: Transition, after: npt.NDArray[Any]) -> tuple[Steps, Flags, dict[int, Any]]:
@@ -99,7 +145,7 @@ class StepReader:
         for index, observation in last.items():
             if self._keeps_terminal or not terminated[index]:
                 after[index], has_next[index] = observation, True
-        actions, rewards = self._chosen[1][columns], step.rewards[valid].astype(np.float32)
+        actions, rewards = self._chosen[0][columns], step.rewards[valid].astype(np.float32)
         origin = columns.astype(np.int32), *self._episodes.count(self._starts, columns)
         steps = Steps(before, actions, rewards, rewards, after, terminated, *origin, has_next)
         return steps, terminated | step.truncated[valid], last
@@ -128,20 +174,20 @@ class StepReader:
     def _judge_failures(self, rows: Rows, step: Transition) -> None:
         valid, failed = np.zeros((2, 1, len(self._starts)), np.bool_)
         valid[0, rows], failed[0, rows] = step.valid, False if step.suspects is None else step.suspects
-        parameters, actions = self._chosen
+        actions, parameters = self._chosen
         self.stepper.judge_failures(self._before[None], parameters[None], actions[None], valid, failed)
 
 
-def drop_non_finite(steps: Steps, policy: ActorCritic) -> tuple[Steps, str]:
+def drop_non_finite(steps: Steps, policy: PolicyNetwork) -> tuple[Steps, str]:
     """Return the steps without those that would spoil every minibatch that has them, and the first problem or "".
 
     A policy that normalises its vector takes non-finite entries for missing readings, so those stay.
     """
     parts: list[tuple[str, Any]] = [("a reward", steps.rewards)]
     for rows in (steps.observations, steps.next_observations):
-        vector = policy.extract_vector(torch.from_numpy(rows).to(policy.device))
+        vector = policy.extract_vector(torch.from_numpy(rows))
         if vector is None or policy.normalisation is None:
-            parts.append(("an observation", rows if vector is None else vector.cpu().numpy()))
+            parts.append(("an observation", rows if vector is None else vector.numpy()))
     is_bad, problem = np.zeros(steps.size, np.bool_), ""
     for subject, numbers in (*parts, ("an action", steps.actions)):
         if len(found := np.argwhere(~np.isfinite(numbers))):

@@ -13,7 +13,7 @@ import torch
 from gala.errors import UsageError
 from gala_worker.environments.spaces.layout import describe_difference, describe_layout
 from gala_worker.environments.spaces.packing import RawSpace
-from gala_worker.model.policy import ActorCritic
+from gala_worker.model.policy import PolicyNetwork
 from gala_worker.model.scaling import describe_bounds
 
 _NAMES: Final = {
@@ -29,7 +29,7 @@ _NAMES: Final = {
 """The keys of `describe_spaces` in a user's words. A difference in one also causes differences in later ones."""
 
 
-def describe_spaces(policy: ActorCritic, space: gymnasium.Space[Any]) -> dict[str, Any]:
+def describe_spaces(policy: PolicyNetwork, space: gymnasium.Space[Any]) -> dict[str, Any]:
     """Return JSON that is equal for two runs if their stored steps mean the same. `space` is that of the rows."""
     assert isinstance(space, gymnasium.spaces.Box)
     model, digest = policy.model_description, hashlib.sha256()

@@ -1,0 +1,1 @@
+"""A learner on a GPU, whose step functions are replayed as CUDA graphs."""
