@@ -38,6 +38,7 @@ FEATURES: Final = (
     "evaluation.limits",
     "code.bundle.secretName",
     "environment.totalSimulators",
+    "worker.cudaGraphs",
 )
 """The later fields that a worker must not ignore. A plan lists those that its spec sets."""
 

@@ -270,11 +270,11 @@ class RunSpec(Section):
     precision: Literal["auto", "float32", "bfloat16"] = Field(
         default="auto",
         description="Number format of the network's arithmetic; auto = the fastest that the hardware supports well. On"
-        " a GPU, float32 means TF32 (10 mantissa bits) in convolutions and matrix products, where the GPU has it.",
+        " a GPU, float32 means TF32 (10 mantissa bits) in convolutions, as in torch by default.",
     )
     worker: WorkerSettings = Field(
         default=WorkerSettings(),
-        description="The pods that the learners run in. `gala run` reads only `gpus` and `cpuRoles`.",
+        description="The pods that the learners run in. `gala run` reads only `gpus`, `cudaGraphs` and `cpuRoles`.",
     )
     code: Code | None = Field(default=None, description="The user's files and pip requirements.")
     storage: Storage | None = Field(

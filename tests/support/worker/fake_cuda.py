@@ -8,12 +8,17 @@ forked child, pinning a GPU tensor, and Triton kernels without a C compiler. Exp
 pinned memory that changes while a non-blocking copy may still read it, and reading the target of a non-blocking copy to
 the host before the next synchronisation.
 
-It does not model cuDNN, TF32, streams, memory limits or speed. `install` patches torch for the rest of the process and
+A CUDA graph records each operation with its tensors and its numbers, and replays only those. Its capture changes
+nothing, and fails at a wait. Streams are one queue, and an event completes the copies that were queued before it.
+
+It does not model cuDNN, TF32, memory limits or speed. `install` patches torch for the rest of the process and
 uses private names of torch, so tests use it in subprocesses (`gpu_process`).
 """
 
 from __future__ import annotations
 
+import contextlib
+import hashlib
 import os
 import threading
 import types
@@ -24,7 +29,7 @@ import torch
 from torch import Tensor
 from torch.overrides import TorchFunctionMode
 from torch.utils._python_dispatch import TorchDispatchMode, _disable_current_modes
-from torch.utils._pytree import tree_leaves
+from torch.utils._pytree import tree_leaves, tree_map_only
 
 aten, TensorBase = torch.ops.aten, torch._C.TensorBase
 GPU, CPU = torch.device("cuda", 0), torch.device("cpu")
@@ -44,7 +49,9 @@ class _State:
         """Pending non-blocking copies to the GPU: the pinned source, and its content when the copy began."""
         self.downloads = []
         """Pending non-blocking copies to the host: the target, and the content that it will receive."""
-        self.host_waits = 0
+        self.host_waits = self.replays = self.launches = 0
+        self.finished = [0, 0]
+        """The uploads and the downloads that have left their lists."""
         self.seed = 0
         """The seed of the GPU's global generator. It is only recorded: the numbers come from the CPU's."""
         self.allocated = 0
@@ -56,9 +63,11 @@ class _State:
 class _ThreadState(threading.local):
     creates_on_gpu = False
     """Whether operations without tensor arguments, such as `zeros`, create GPU tensors."""
+    capture = None
+    """The `_Graph` that this thread is capturing."""
 
 
-_state, _thread = _State(), _ThreadState()
+_state, _thread, _lock = _State(), _ThreadState(), threading.RLock()
 
 
 def trace(entry):
@@ -104,16 +113,156 @@ def count_host_waits():
     return _state.host_waits
 
 
-def _synchronise(*_):
-    """Complete the pending non-blocking copies."""
+def count_replays():
+    """Return how often this process has replayed a graph."""
+    return _state.replays
+
+
+def count_launches():
+    """Return the operations, other than views, that this process has run on the GPU outside graphs."""
+    return _state.launches
+
+
+def _synchronise(*_, until=None):
+    """Wait for the pending non-blocking copies: all, or those before an event's position."""
+    if _thread.capture is not None:
+        raise RuntimeError("CUDA error: operation not permitted when stream is capturing")
     _state.host_waits += 1
-    with _disable_current_modes():
-        while _state.uploads:
-            source, content = _state.uploads.pop()
+    _complete(until or _find_position())
+
+
+def _find_position():
+    return _state.finished[0] + len(_state.uploads), _state.finished[1] + len(_state.downloads)
+
+
+def _complete(position):
+    with _disable_current_modes(), _lock:
+        while _state.finished[0] < position[0]:
+            (source, content), _state.finished[0] = _state.uploads.pop(0), _state.finished[0] + 1
             if not torch.equal(source.contiguous().view(-1).view(torch.uint8), content.view(-1).view(torch.uint8)):
                 raise RuntimeError(f"pinned memory of shape {list(source.shape)} changed during a non-blocking copy")
-        while _state.downloads:
-            TensorBase.copy_(*_state.downloads.pop())
+        while _state.finished[1] < position[1]:
+            TensorBase.copy_(*_state.downloads.pop(0))
+            _state.finished[1] += 1
+
+
+class _Event:
+    """The GPU reaches it only when the host waits, or has asked `PATIENCE` times."""
+
+    PATIENCE = 4
+
+    def __init__(self, **_):
+        self._position, self._queries = (0, 0), 0
+
+    def record(self, stream=None):
+        self._position, self._queries = _find_position(), 0
+
+    def query(self):
+        self._queries += 1
+        if self._queries > self.PATIENCE:
+            _complete(self._position)
+        return all(done >= due for done, due in zip(_state.finished, self._position, strict=True))
+
+    def synchronize(self):
+        _synchronise(until=self._position)
+
+    def wait(self, stream=None):
+        pass
+
+
+class _Stream:
+    def __init__(self, *_, **__):
+        pass
+
+    def wait_stream(self, stream):
+        pass
+
+    def wait_event(self, event):
+        pass
+
+    def synchronize(self):
+        _synchronise()
+
+
+class _Graph:
+    """Operations on the tensors of the capture, with its numbers."""
+
+    def __init__(self):
+        self._operations, self._generators = [], []
+
+    def register_generator_state(self, generator):
+        self._generators.append(generator)
+
+    def pool(self):
+        return 0, 1
+
+    def capture_begin(self, pool=None, capture_error_mode="global"):
+        self._created, self._earlier = set(), {}
+        self._rng_states = [
+            (it, torch._C.Generator.get_state(it)) for it in (torch.default_generator, *self._generators)
+        ]
+        _thread.capture = self
+
+    def run(self, func, args, kwargs):
+        """Run and record an operation. Python needs its results' shapes, so it is undone only at the end."""
+        generator = kwargs.get("generator")
+        if generator is not None and not any(generator._cdata == each._cdata for each in self._generators):
+            raise RuntimeError("Attempt to increase offset for a CUDA generator not in capture mode.")
+        inputs = {_address(each): each for each in _tensors_in((args, kwargs))}
+        for address, tensor in inputs.items():
+            if func._schema.is_mutable and address not in self._created and address not in self._earlier:
+                memory = TensorBase.untyped_storage(tensor)
+                self._earlier[address] = memory, _as_bytes(memory).clone()
+        result = func(*args, **kwargs)
+        new = [(index, each) for index, each in enumerate(_tensors_in(result)) if _address(each) not in inputs]
+        self._created.update(_address(each) for _, each in new)
+        if new or (func._schema.is_mutable and torch.Tag.inplace_view not in func.tags):
+            # A kernel knows addresses, not tensors, and takes a scalar on the host by value.
+            fixed = tree_map_only(
+                Tensor, lambda it: _pin_down(it if it.ndim or _on_gpu(it) else it.clone()), (args, kwargs)
+            )
+            self._operations.append((func, *fixed, [(index, _pin_down(each)) for index, each in new]))
+        return result
+
+    def capture_end(self):
+        _thread.capture = None
+        with _disable_current_modes():
+            for memory, content in self._earlier.values():
+                _as_bytes(memory).copy_(content)
+        for generator, state in self._rng_states:
+            torch._C.Generator.set_state(generator, state)
+
+    def replay(self):
+        _state.replays += 1
+        trace("graph")
+        with _disable_current_modes(), torch._C.DisableTorchFunction(), torch.no_grad():
+            for func, args, kwargs, outputs in self._operations:
+                results = _tensors_in(func(*args, **kwargs))
+                for index, place in outputs:
+                    place.copy_(results[index])
+
+
+def _address(tensor):
+    return TensorBase.untyped_storage(tensor).data_ptr()
+
+
+def _as_bytes(memory):
+    with torch._C.DisableTorchFunction():
+        return torch.empty(0, dtype=torch.uint8).set_(memory)
+
+
+def _pin_down(tensor):
+    """Return a view of the tensor's present memory, which `.data =` and changes of its shape leave alone."""
+    with torch._C.DisableTorchFunction():
+        view = torch.empty(0, dtype=tensor.dtype)
+        return view.set_(TensorBase.untyped_storage(tensor), tensor.storage_offset(), tensor.shape, tensor.stride())
+
+
+def _run(func, args, kwargs):
+    if _thread.capture is not None:
+        return _thread.capture.run(func, args, kwargs)
+    _state.launches += not func.is_view
+    return func(*args, **kwargs)
 
 
 def _after_copy(target, source, non_blocking):
@@ -149,14 +298,14 @@ class _DispatchMode(TorchDispatchMode):
     def __torch_dispatch__(self, func, types, args=(), kwargs=None):
         kwargs, operation = kwargs or {}, func.overloadpacket
         if operation is aten.copy_:
-            result = func(*args, **kwargs)
+            result = _run(func, args, kwargs) if _on_gpu(args[0]) or _on_gpu(args[1]) else func(*args, **kwargs)
             _after_copy(args[0], args[1], len(args) > 2 and args[2])
             return result
         tensors = _tensors_in((args, kwargs))
         if not (any(map(_on_gpu, tensors)) if tensors else _thread.creates_on_gpu):
             return func(*args, **kwargs)
         _check_gpu_operation(func, args, kwargs)
-        result = func(*args, **kwargs)
+        result = _run(func, args, kwargs)
         for tensor in _tensors_in(result):
             _mark(tensor, "gpu")
         indices = _tensors_in(args[1]) if operation in _INDEXING else []
@@ -230,6 +379,10 @@ def _pin_memory(self):
     return self if _has_mark(self, "pinned") else _mark(self.clone(), "pinned")
 
 
+_GENERATOR_STATES = {}
+"""The whole state for each one of 16 bytes that this process has given out."""
+
+
 class _Generator(torch.Generator):
     """A generator with a device. Its state has 16 bytes on the GPU, and 5,056 on the CPU."""
 
@@ -245,14 +398,18 @@ class _Generator(torch.Generator):
 
     def get_state(self):
         state = super().get_state()
-        return state[:16].clone() if self._device is GPU else state
+        if self._device is not GPU:
+            return state
+        _GENERATOR_STATES[key := hashlib.md5(state.numpy().tobytes()).digest()] = state
+        return torch.tensor([*key], dtype=torch.uint8)
 
     def set_state(self, state):
         if self._device is not GPU:
             return super().set_state(state)
         if state.shape != (16,):
             raise RuntimeError("RNG state is wrong size")
-        return self.manual_seed(int(state.sum()))
+        known = _GENERATOR_STATES.get(bytes(state.tolist()))
+        return self.manual_seed(int(state.sum())) if known is None else super().set_state(known)
 
 
 def _patch_tensors():
@@ -290,7 +447,9 @@ def _patch_cuda_module():
     cuda.manual_seed = cuda.manual_seed_all = lambda seed: setattr(_state, "seed", int(seed))
     cuda.initial_seed = lambda: _state.seed
     cuda.memory_allocated = lambda device=None: _state.allocated
-    cuda.is_current_stream_capturing = lambda: False
+    cuda.Event, cuda.Stream, cuda.CUDAGraph = _Event, _Stream, _Graph
+    cuda.current_stream, cuda.stream = _Stream, lambda stream: contextlib.nullcontext()
+    cuda.is_current_stream_capturing = lambda: _thread.capture is not None
     torch.accelerator.current_stream = lambda device=None: SimpleNamespace(is_capturing=lambda: False)
 
 

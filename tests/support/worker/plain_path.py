@@ -12,6 +12,6 @@ def plain_path() -> Iterator[None]:
     """Make the collectors, caches, learners and optimisers that are created within the block use torch."""
     with (
         mock.patch("gala_worker.backends.cpu.numpy_mlp.is_supported", return_value=False),
-        mock.patch("gala_worker.algorithms.optimizers.rmsprop.SMALL", 0),
+        mock.patch("gala_worker.backends.cpu.numpy_optimizers.SMALL", 0),
     ):
         yield

@@ -15,6 +15,8 @@ from gala.spec import Hyperparameters, Policy
 from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.algorithms.ppo.rule import PPO
 from gala_worker.algorithms.updates.result import Update
+from gala_worker.backends.cpu.actors import MlpInputs
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.environments import Transition
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.model import make_policy
@@ -129,9 +131,9 @@ class Learner:
         # A new policy is nearly uniform and has no biases, which would hide mistakes.
         self.flat.trainable.add_(torch.from_numpy(random.normal(0, 0.05, len(self.flat.trainable))))
         with plain_path() if plain else nullcontext():
-            self.rule: A2C | PPO = A2C(self.policy, self.flat, hyper)
+            self.rule: A2C | PPO = A2C(self.policy, self.flat, hyper, CpuBackend())
             if algorithm == "PPO":
-                self.rule = PPO(self.policy, self.flat, hyper, compute_type=torch.float32, seed=seed)
+                self.rule = PPO(self.policy, self.flat, hyper, CpuBackend(), seed=seed)
             self.collector = build_collector(
                 self.simulators,
                 self.policy,
@@ -146,6 +148,6 @@ class Learner:
 
     def train(self) -> tuple[Rollout, Update]:
         rollout = self.collector.collect()
-        assert (rollout.cache.numpy_mlp is None) == self.is_plain
+        assert isinstance(rollout.cache, MlpInputs) != self.is_plain
         update = self.rule.update(rollout, 0.25, measure_update=True)
         return rollout, update

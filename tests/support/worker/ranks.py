@@ -14,6 +14,7 @@ from gala.plan import RunPlan
 from gala.spec.mode import ModeFacts
 from gala_worker.algorithms.base import PolicySetup, Setup
 from gala_worker.algorithms.updates.result import Update
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.state import Counters, capture, restore_training_state
 from gala_worker.environments import make_simulators
@@ -94,7 +95,7 @@ class Rank(Agent):
             num_rows=self.simulators.num_simulators,
             policy=self.policy,
             observation_space=self.simulators.observation_space,
-            compute_type=torch.float32,
+            backend=CpuBackend(),
         )
         # Typed as Any, because tests read attributes of the specific algorithm.
         self.algorithm: Any = make_algorithm(self.setup, self.acting)
@@ -107,7 +108,7 @@ class Rank(Agent):
                 self.simulators,
                 self.policy,
                 seed=self.setup.me.seed if seed is None else seed,
-                compute_type=torch.float32,
+                backend=self.acting.backend,
                 rollout_length=self.run.spec.hyperparameters.rollout_length,
                 record=algorithm.records,
                 observe=algorithm.observes,

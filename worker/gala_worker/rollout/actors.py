@@ -78,7 +78,7 @@ class Actor:
         memory = None if self.state is None else (torch.as_tensor(starts), torch.from_numpy(own))
         choice, converted = self._choose_step(observations, memory, noise)
         if converted is None:
-            converted = distribution.to_environment(torch.from_numpy(download([choice.actions])[0]))
+            return choice, distribution.to_environment(torch.from_numpy(download([choice.actions])[0]))
         return choice, converted
 
     @torch.no_grad()

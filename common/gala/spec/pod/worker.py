@@ -1,4 +1,4 @@
-"""Pod settings: `spec.worker` and `spec.checkpoint.volume`. `gala run` reads only `gpus` and `cpuRoles`.
+"""Pod settings: `spec.worker` and `spec.checkpoint.volume`. `gala run` reads only `gpus`, `cudaGraphs` and `cpuRoles`.
 
 The pod fields that a GalaRun may set are an explicit allow-list. This is a security boundary: permission to create a
 GalaRun must not give access to the node's namespaces, files or privileges.
@@ -205,7 +205,7 @@ class PodTemplate(Section):
 
 
 class WorkerSettings(Section):
-    """The pods that the learners run in. `gala run` reads only `gpus` and `cpuRoles`."""
+    """The pods that the learners run in. `gala run` reads only `gpus`, `cudaGraphs` and `cpuRoles`."""
 
     image: Image | None = Field(
         default=None, description="Container image of the learners; unset = the operator's default worker image."
@@ -216,6 +216,12 @@ class WorkerSettings(Section):
     gpus: Annotated[Integer, Field(ge=0, le=16)] = Field(
         default=1,
         description="GPUs reserved per pod; 0 = CPU only. The pod's learners are spread over them, and each uses one.",
+    )
+    cuda_graphs: bool | None = Field(
+        default=None,
+        description="Whether a GPU replays acting and gradient steps as CUDA graphs. true also captures a custom"
+        " network, whose Python then no longer runs, and puts even a small network on the GPU. Unset = the built-in"
+        " networks.",
     )
     gpu_resource_name: Annotated[str, StringConstraints(max_length=317, pattern=LABEL_KEY)] | None = Field(
         default=None,

@@ -60,7 +60,10 @@ class Adam:
         if memory is not None:
             self._lengthen_memory(gradient / divisor, is_finite, memory)
         torch._fused_adam_(
-            *([each] for each in (self._parameters, gradient, self._average, self._square_average)),
+            [self._parameters],
+            [gradient],
+            [self._average],
+            [self._square_average],
             [],
             [self._steps.float()],
             lr=learning_rate,

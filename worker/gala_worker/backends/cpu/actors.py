@@ -64,7 +64,7 @@ class MlpInputs:
 
     def stacked_vectors(self) -> Tensor:
         """See `ForwardCache`."""
-        return torch.from_numpy(self.inputs).unflatten(0, (-1, self._size))
+        return torch.unflatten(torch.from_numpy(self.inputs), 0, (-1, self._size))
 
 
 class NumpyActor(Actor):

@@ -6,8 +6,8 @@ Each variant of the function passes through these stages:
     the next call           watched and undone, captured, and then made eagerly
     all later calls         replayed
 
-Before the first replay, and ever more rarely afterwards, both ways are tried on the call's tensors and on other numbers,
-and undone. They must give the same bits. If they differ, or anything else fails, the function stays eager.
+Before the first replay, and ever more rarely afterwards, both ways are tried on the call's tensors and on other
+numbers, and undone. They must give the same bits. If they differ, or the capture fails, the function stays eager.
 """
 
 from __future__ import annotations
@@ -48,6 +48,10 @@ class _Variant:
     replays: int = 0
     next_comparison: int = 1
 
+    def replay(self) -> Any:
+        self.graph.replay()
+        return self.outputs
+
 
 class GraphedStep:
     """Calls a step function; see `Backend.compile`."""
@@ -76,13 +80,13 @@ class GraphedStep:
         self._calls.clear()
 
     def __call__(self, *arguments: Any) -> Any:
-        key, self._is_used = list_values(arguments, values := []), True
+        values: list[Tensor | float] = []
+        key, self._is_used = list_values(arguments, values), True
         if (variant := self._variants.get(key)) is not None:
             variant.replays += 1
             if variant.replays < variant.next_comparison or self._compare(variant, values):
                 variant.inputs.load(values)
-                variant.graph.replay()
-                return map_arguments(_copy, variant.outputs)
+                return map_arguments(_copy, variant.replay())
         inputs = FixedInputs(arguments, self._device)  # also for eager calls, since the layout decides on the kernels
         inputs.load(values)
         if len(self._calls) > MAX_COUNTED:
@@ -121,7 +125,7 @@ class GraphedStep:
                 graph.register_generator_state(self._generator)
             with _on_capture_stream(self._device):
                 # Variants share their memory, since outputs are copied at once. Other threads go on using the GPU.
-                graph.capture_begin(other and other.graph.pool(), capture_error_mode="thread_local")
+                graph.capture_begin(None if other is None else other.graph.pool(), capture_error_mode="thread_local")
                 try:
                     outputs = self._run(inputs)
                 finally:
@@ -136,10 +140,11 @@ class GraphedStep:
         variant.next_comparison *= COMPARISON_GROWTH
         values = [each * TRIAL_FACTOR if isinstance(each, float) else each for each in values]
         before, results = [each.clone() for each in variant.state], []
-        for call in (lambda: self._run(variant.inputs), lambda: variant.graph.replay() or variant.outputs):
+        for is_replayed in (False, True):
+            outputs: list[Tensor | float] = []
             variant.inputs.load(values)
             with self._keeping_generators():
-                list_values(call(), outputs := [])
+                list_values(variant.replay() if is_replayed else self._run(variant.inputs), outputs)
             tensors = (torch.as_tensor(each, device=self._device) for each in (*outputs, *variant.state))
             results.append(torch.cat([each.contiguous().view(-1).view(torch.uint8) for each in tensors]))
             for tensor, earlier in zip(variant.state, before, strict=True):

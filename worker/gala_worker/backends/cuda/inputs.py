@@ -46,7 +46,7 @@ class Inbox:
             self._bytes[offset : offset + nbytes].view(getattr(torch, dtype.name)).view(shape)
             for offset, (shape, dtype, nbytes) in zip(self._offsets, self._likes, strict=True)
         ]
-        self._buffers: deque[tuple[Tensor, list[npt.NDArray[Any]], torch.cuda.Event]] = deque()
+        self._buffers: deque[tuple[Tensor, list[npt.NDArray[Any]], Any]] = deque()
         """Each with its views and the end of its last copy, the oldest first. One is added if all are in use."""
 
     def put(self, values: Sequence[Any]) -> None:
@@ -60,11 +60,11 @@ class Inbox:
         copied.record()
         self._buffers.append((pinned, views, copied))
 
-    def _pin(self) -> tuple[Tensor, list[npt.NDArray[Any]], torch.cuda.Event]:
+    def _pin(self) -> tuple[Tensor, list[npt.NDArray[Any]], Any]:
         pinned = torch.empty(len(self._bytes), dtype=torch.uint8, pin_memory=True)
         pairs = zip(self._offsets, self._likes, strict=True)
         views = [np.ndarray(shape, dtype, pinned.numpy(), offset) for offset, (shape, dtype, _) in pairs]
-        return pinned, views, torch.cuda.Event()
+        return pinned, views, torch.cuda.Event()  # type: ignore[no-untyped-call]
 
 
 class FixedInputs:
@@ -72,7 +72,8 @@ class FixedInputs:
 
     def __init__(self, arguments: tuple[Any, ...], device: torch.device) -> None:
         """Allocate tensors for the tensors and floats among the `arguments`."""
-        list_values(arguments, values := [])
+        values: list[Tensor | float] = []
+        list_values(arguments, values)
         on_host, on_gpu = _split(values)
         self._inbox = Inbox(
             [np.asarray(each, np.float32 if isinstance(each, float) else None) for each in on_host], device

@@ -56,9 +56,8 @@ class EmulatorGroups(WithoutAttributes):
         for rows in self.rows:
             self.send(actions[rows])
         steps = [self.receive()[1] for _ in self.rows]
-        return Transition(
-            *(np.concatenate([getattr(each, it.name) for each in steps]) for it in fields(Transition)[:6])
-        )
+        parts: list[Any] = [np.concatenate([getattr(each, it.name) for each in steps]) for it in fields(Transition)[:6]]
+        return Transition(*parts)
 
     def dismiss(self, which: Flags) -> None:
         """Do nothing: these are not for evaluations."""

@@ -129,7 +129,7 @@ class AtariSimulators(WithoutAttributes):
     def send(self, actions: npt.NDArray[Any]) -> None:
         """Start a `step` on the emulators' own threads. They must be native, and not for an evaluation."""
         assert isinstance(self._env, AtariVectorEnv)
-        self._env.send(self._replace_actions(actions))  # type: ignore[no-untyped-call]
+        self._env.send(self._replace_actions(actions))
 
     def receive(self) -> Transition:
         """Wait for the end of that step."""

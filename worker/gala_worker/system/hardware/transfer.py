@@ -38,7 +38,8 @@ def download(tensors: Sequence[Tensor]) -> list[npt.NDArray[Any]]:
     parts = sorted({id(each): each for each in on_gpu}.values(), key=lambda each: -each.element_size())
     pieces = [each.contiguous().view(-1).view(torch.uint8) for each in parts]
     joined = (pieces[0] if len(pieces) == 1 else torch.cat(pieces)).to("cpu", non_blocking=True)
-    done = torch.cuda.Event(blocking=True)  # a spinning thread would take a core from the simulators
+    # A thread that spins while it waits would take a core from the simulators.
+    done = torch.cuda.Event(blocking=True)  # type: ignore[no-untyped-call]
     done.record(torch.cuda.current_stream(parts[0].device))
     done.synchronize()
     arrays, memory, offset = {}, joined.numpy(), 0

@@ -129,7 +129,7 @@ class StepReader:
         return rows, len(step.valid), self._join(rows, step, after)
 
     def _remember(self, rows: Rows, observations: npt.NDArray[Any], starts: Flags, *chosen: npt.NDArray[Any]) -> None:
-        """Note the inputs, the actions and their distributions' parameters with which the steps of `rows` have begun."""
+        """Note the inputs, the actions and the distributions' parameters that the steps of `rows` began with."""
         self._before[rows], self._starts[rows] = observations, starts
         self._chosen = self._chosen or [np.empty((len(self._starts), *it.shape[1:]), it.dtype) for it in chosen]
         self._chosen[0][rows], self._chosen[1][rows] = chosen
