@@ -29,7 +29,7 @@ from gala_worker.model.sequences import find_first_steps
 from gpu_process import on_fake_gpu
 from random_learner import NO_RING
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[4]
 PATHS = [str(ROOT / folder) for folder in ("", "benchmarks/shared", "tests/support/environments")]
 MEMORIES = {
     "gru": {"id": "gru"},

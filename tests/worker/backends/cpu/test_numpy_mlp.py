@@ -1,4 +1,4 @@
-"""The choice of the NumPy form of a policy, and its views. `algorithms/test_numpy_gradient.py` compares training."""
+"""The choice of the NumPy form of a policy, and its views. `test_numpy_gradient.py` compares training."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ from gala_worker.rollout.actors import TorchActor
 from gpu_process import on_fake_gpu
 from random_learner import NO_RING
 
-ENVIRONMENTS = str(Path(__file__).parents[2] / "support/environments")
+ENVIRONMENTS = str(Path(__file__).parents[3] / "support/environments")
 RAW = {"normalize_observations": False}
 both_updates = pytest.mark.parametrize("rolls", [False, True], ids=["whole rollouts", "window"])
 

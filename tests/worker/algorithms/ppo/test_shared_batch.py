@@ -12,7 +12,7 @@ from gala_worker.system.notices import Channel
 from gala_worker.training.checks.base import Training
 from gala_worker.training.checks.batch_check import BatchFillCheck
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[4]
 SETTINGS = {"stepsPerUpdate": 256, "gaeLambda": 1.0, "learningRate": 1e-3, "epochs": 4}
 USUAL_CREDIT = {"hyper": {"gaeLambda": 0.95}}
 BUSY = {"task": "late_rewards:BusySow", **USUAL_CREDIT}
