@@ -5,6 +5,7 @@ Emulators are slow to seed (0.1 s each), so the tests use few of them and short 
 
 from __future__ import annotations
 
+import itertools
 import os
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -18,6 +19,7 @@ from gala.errors import SimulatorError
 from gala.spec import Environment
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
 from gala_worker.environments.atari import simulators as atari_module
+from gala_worker.environments.atari.groups import EmulatorGroups
 from waiting import eventually
 
 pytestmark = pytest.mark.slow
@@ -357,3 +359,26 @@ def test_invalid_kwargs_are_refused(make: Make, kwargs: dict[str, Any], expected
 def test_kwargs_reach_the_emulator(make: Make) -> None:
     simulators = make("Pong", stack_num=2, img_height=42, img_width=42)
     assert simulators.reset(0).shape == (1, 2, 42, 42)
+
+
+@pytest.mark.slow
+def test_groups_that_take_turns_play_the_games_of_one_batch() -> None:
+    environment = Environment(id="ALE/Breakout-v5", kwargs={"max_num_frames_per_episode": 200})
+    whole, groups = make_simulators(environment, 3), EmulatorGroups(environment, 3, threads=1, groups=2)
+    actions = np.random.default_rng(1).integers(4, size=(61, 3))
+    assert np.array_equal(whole.reset(5), groups.reset(5))
+    assert np.array_equal(whole.step(actions[-1]).observations, groups.step(actions[-1]).observations)
+    for rows in groups.rows:
+        groups.send(actions[0, rows])
+    for present, following in itertools.pairwise(actions):
+        expected = whole.step(present)
+        for _ in range(2):
+            rows, step = groups.receive()
+            for name in ("observations", "rewards", "terminated", "truncated", "valid", "starts"):
+                assert np.array_equal(getattr(step, name), getattr(expected, name)[rows])
+            groups.send(following[rows])
+    played = [sorted((it.simulator, it.return_, it.steps) for it in each.pop_episodes()) for each in (whole, groups)]
+    assert played[0] == played[1]
+    assert len(played[0]) == 3
+    whole.close()
+    groups.close()  # with steps under way

@@ -122,7 +122,7 @@ def test_a_scene_on_a_gpu_is_trained_there_and_evaluated_from_the_cpu() -> None:
     "shapes", [{"joints": [[2, 3], "float64"]}, {"rgb": [[36, 40, 3], "uint8"], "depth": [[2, 36, 36], "float32"]}]
 )
 @on_fake_gpu
-def test_only_rewards_and_flags_leave_the_gpu(shapes) -> None:
+def test_only_rewards_and_flags_leave_the_gpu_and_only_once(shapes) -> None:
     recorded = {}
     for device in ("cpu", "cuda"):
         with closing(make_simulators(describe(CLOCKS, device=device, shapes=shapes), 2)) as simulators:
@@ -130,7 +130,7 @@ def test_only_rewards_and_flags_leave_the_gpu(shapes) -> None:
             collector = make_collector(simulators, policy, 3, observe=False)
             before = fake_cuda.count_host_waits()
             rollout = collector.collect()
-            assert fake_cuda.count_host_waits() - before == (3 if device == "cuda" else 0)
+            assert fake_cuda.count_host_waits() - before == (device == "cuda")
             recorded[device] = rollout.recording.observations.cpu()
             expected = policy.actions.to_environment(rollout.actions[-1])
             assert simulators.get_attr("actions")[0].tolist() == expected.tolist()
