@@ -284,6 +284,19 @@ class FlatState:
         }
 
 
+def merge_views(tensors: Iterable[Tensor]) -> list[Tensor]:
+    """Return flat views without gradients that cover contiguous tensors in order: one for all that adjoin in memory."""
+    views: list[Tensor] = []
+    for tensor in tensors:
+        view = tensor.detach().view(-1)
+        is_shared = views and views[-1].untyped_storage().data_ptr() == view.untyped_storage().data_ptr()
+        if is_shared and views[-1].data_ptr() + views[-1].nbytes == view.data_ptr():
+            last = views.pop()
+            view = last.as_strided((len(last) + len(view),), (1,))
+        views.append(view)
+    return views
+
+
 def _list_stored(module: nn.Module, packed: Mapping[str, Tensor], frozen: frozenset[str]) -> dict[str, Tensor]:
     """Return the packed tensors and the frozen ones that finite float32 numbers can hold, parameters first.
 

@@ -25,6 +25,7 @@ class Actuator:
             self._columns = space.slices[ACTION_KEY]
             bounds = (torch.tensor(each[self._columns], device=policy.device) for each in (space.low, space.high))
             self._low, self._high = bounds
+            self._offset, self._gain = self._low.new_zeros(2, len(self._low), dtype=torch.float32)
 
     def follow_statistics(self) -> None:
         """Read the observation statistics, with which the states of later calls must have been normalised."""
@@ -32,8 +33,8 @@ class Actuator:
             assert self._policy.normalisation is not None
             _, mean, variance = self._policy.normalisation.moments
             half = ((self._high - self._low) / 2).clamp(min=torch.finfo().tiny)
-            self._offset = (mean[self._columns] - self._low) / half - 1
-            self._gain = variance[self._columns].sqrt() / half
+            self._offset.copy_((mean[self._columns] - self._low) / half - 1)
+            self._gain.copy_(variance[self._columns].sqrt() / half)
 
     def compute_change(self, outputs: Tensor) -> Tensor:
         """Return what outputs [..., D] add to the controller's action, before the sum is clipped."""

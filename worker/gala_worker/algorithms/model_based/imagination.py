@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-import numpy as np
 import torch
 from torch import Tensor
 from torch.nn import functional
@@ -17,7 +16,7 @@ from torch.nn import functional
 from gala_worker.algorithms.model_based.actuator import Actuator
 from gala_worker.algorithms.model_based.fitting import Examples, compress_rewards
 from gala_worker.model.networks.world import VALUE_GAIN, Move, World, WorldPredictor
-from gala_worker.system.hardware.transfer import upload
+from gala_worker.system.hardware.backend import Number
 
 MAX_HORIZON: Final = 32
 """The steps of a rollout, unless 3 / (1 - discount) are fewer."""
@@ -51,14 +50,19 @@ class Imagined(NamedTuple):
 class Imagination:
     """Plays in the model of a `World`, which gets no gradients."""
 
-    def __init__(self, world: World, actuator: Actuator, discount: float, rewards: Tensor) -> None:
-        """`rewards` include the lowest and the highest real one, in the environment's units."""
+    def __init__(self, world: World, actuator: Actuator, discount: float) -> None:
         self._world, self._actuator, self._discount = world, actuator, discount
-        least, most = compress_rewards(rewards, world.scales).aminmax()
-        self._usual = world.scales.reward_mean / world.scales.reward_size
         self._span = 1 / max(1 - discount, 1 / MAX_SPAN)
         self.horizon = min(MAX_HORIZON, round(3 * self._span))
-        self._bounds = least - REWARD_MARGINS[0], most + REWARD_MARGINS[1]
+        self._usual, *self._bounds = world.value_offset.new_zeros(3)
+
+    def follow_rewards(self, rewards: Tensor) -> None:
+        """Read the model's units, and `rewards` that include the lowest and the highest real one, in their own."""
+        scales = self._world.scales
+        least, most = compress_rewards(rewards, scales).aminmax()
+        self._usual.copy_(scales.reward_mean / scales.reward_size)
+        self._bounds[0].copy_(least - REWARD_MARGINS[0])
+        self._bounds[1].copy_(most + REWARD_MARGINS[1])
 
     def play(self, starts: Examples, act: Callable[[Tensor], Tensor], noise: Tensor | None = None) -> Imagined:
         """Play from the segments' first states. `act` gives means [E, N, D], and `noise` is [H, E, N, D]."""
@@ -88,15 +92,15 @@ class Imagination:
 
         Returns the rollouts of the first share, and the gains [E, K, N] over the controller for each step.
         """
-        count, all_shares = starts.rewards.shape[-1], np.array([*shares, 0], np.float32)
-        factors = upload(all_shares.repeat(count)[:, None], starts.rewards.device)
+        count, all_shares = starts.rewards.shape[-1], (*shares, 0.0)
+        factors = torch.cat([starts.rewards.new_full((count, 1), each) for each in all_shares])
         repeated = Examples(*(torch.cat([each] * len(all_shares), 2) for each in starts))
         played = self.play(repeated, lambda states: factors * act(states))
         returns = torch.unflatten(played.returns[:, 0], 1, (-1, count)) / self.horizon
         return Imagined(*(each[:, :, :count] for each in played)), returns[:, :-1] - returns[:, -1:].detach()
 
 
-def compute_policy_loss(played: Imagined, gain: Tensor, pull: float, freedom: float) -> Tensor:
+def compute_policy_loss(played: Imagined, gain: Tensor, pull: Number, freedom: Number) -> Tensor:
     """Return the loss for each step: the costs of the actions' size, less `gain`. `freedom` scales `MAX_MEAN`."""
     clipped = played.changes - played.efforts.chunk(2, -1)[1]
     flat = clipped.square().mean() + functional.softshrink(played.means / freedom, MAX_MEAN).square().mean()

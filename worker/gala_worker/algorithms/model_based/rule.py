@@ -2,14 +2,16 @@
 
 each round:          draw segments -> measure the model's units and errors -> set the pull and the noise
 each gradient step:  fit the model `FITS` times -> improve the policy on imagined rollouts -> fit the values to them
+
+`ModelBasedRule._learn` is the step function. It reads the round's examples, which stay in place.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Final, SupportsFloat
+from typing import Final, NamedTuple, SupportsFloat
 
 import numpy as np
 import torch
@@ -25,7 +27,8 @@ from gala_worker.algorithms.replay.experience import Experience
 from gala_worker.algorithms.replay.rewards.outliers import OutlierCheck
 from gala_worker.model.networks.world import MEMBERS, WorldPredictor
 from gala_worker.model.policy import ModelBasedActor
-from gala_worker.system.hardware.transfer import upload
+from gala_worker.system.hardware.backend import Number
+from gala_worker.system.hardware.transfer import download, upload
 
 ROUND_STEPS: Final = 16
 ROUND_SEGMENTS: Final = 2048
@@ -51,6 +54,28 @@ FIRST_DECAY: Final = 6e-4
 DECAYS: Final = "optimizer.weight_decays"
 
 
+class _Draws(NamedTuple):
+    """The random numbers of a gradient step."""
+
+    fits: Tensor
+    """[fits, E, N], the segments that the model learns from."""
+    starts: Tensor
+    """[E, STARTS], those from which the rollouts start."""
+    noise: Tensor | None
+    """See `Imagination.play`. A correction is imagined without noise, since it is to run without."""
+
+
+class _Settings(NamedTuple):
+    """The numbers of a gradient step that change over a run."""
+
+    model_rate: Number
+    policy_rate: Number
+    retained: tuple[Number, ...]
+    """The share of each fitted ensemble's weights that the decay leaves."""
+    pull: Number
+    freedom: Number
+
+
 class ModelBasedRule:
     """Learns a model of the simulator, and the policy by gradients through it."""
 
@@ -61,13 +86,16 @@ class ModelBasedRule:
         assert isinstance(acting.policy, ModelBasedActor)
         policy, world, corrected = acting.policy, acting.policy.world, acting.spec.environment.corrected
         self._policy, self._world, self._hyper = policy, world, acting.spec.hyperparameters
+        self._backend = backend = acting.backend
         self._actuator = Actuator(policy, acting.observation_space, corrected.reach if corrected else None)
+        self._imagination = imagination.Imagination(world, self._actuator, self._hyper.discount)
+        self._fits, self._model_rate = (FITS, MODEL_RATE) if corrected else (SCRATCH_FITS, SCRATCH_RATE)
         self._fit_segments = max(1, (self._hyper.minibatch_steps or DEFAULT_MINIBATCH_STEPS) // segments.LENGTH)
         of_actor = (each for name, each in policy.named_parameters() if not name.startswith(("world.", "encoders.")))
-        self._actor = AveragedAdam(of_actor, rate=0.03)
+        self._actor = AveragedAdam(of_actor, backend, rate=0.03)
         self._fitted = world.dynamics, world.rewards, world.outcomes
-        self._model = AveragedAdam((each for ensemble in self._fitted for each in ensemble.parameters()), rate=0.02)
-        self._values = AveragedAdam(world.values.parameters(), rate=0.1)
+        self._model = AveragedAdam((each for it in self._fitted for each in it.parameters()), backend, rate=0.02)
+        self._values = AveragedAdam(world.values.parameters(), backend, rate=0.1)
         self._decays = torch.full((2,), FIRST_DECAY)
         """Of the dynamics, and of the rewards and outcomes; on the CPU."""
         others = {"model": self._model, "values": self._values}
@@ -80,55 +108,74 @@ class ModelBasedRule:
         self._outliers = OutlierCheck(lambda rewards: rewards.astype(np.float64).clip(*self._hyper.reward_bounds))
         self._rounds, self._steps_left, self._freedom = 0, 0, 1.0
         self._fields: dict[str, SupportsFloat] = {}
+        self._examples: fitting.Examples | None = None
+        self._learn_step = backend.compile(self._learn, "the gradient step")
+        self._rate_shares, self._predict_gain = (
+            backend.compile(partial(self._compare, each), "the comparison with the controller")
+            for each in (trust.rate_shares, trust.predict_gain)
+        )
 
     def count_first_steps(self, total_steps: int) -> int:
         """Return the usual warm-up."""
         return count_warm_up(total_steps)
 
-    def step(self, experience: Experience, learning_rate: float, rate_factor: float) -> None:
-        """Queue a gradient step. The host waits for a GPU only at the start of a round."""
+    def step(self, experience: Experience, learning_rate: float, rate_factor: float) -> Sequence[SupportsFloat]:
+        """Queue a gradient step. The host waits for a GPU only at the start of a round.
+
+        The norms are the model's. A policy's gradient that is not finite only costs the policy that step.
+        """
         if not self._steps_left:
             self._begin_round(experience)
+        ramp = min(1.0, (self._earlier_steps + ROUND_STEPS - self._steps_left) / RAMP_STEPS)
         self._steps_left -= 1
-        model_rate = rate_factor * (SCRATCH_RATE if self._actuator.reach is None else MODEL_RATE)
-        self._fit_model(model_rate)
-        ramp = min(1.0, int(self.optimizer_state[STEPS]) / RAMP_STEPS)
-        played = self._improve_policy(ramp * rate_factor * learning_rate)
+        rates = rate_factor * self._model_rate, ramp * rate_factor * learning_rate
+        draws = _Draws(self._draw(self._fits, MEMBERS, self._fit_segments), self._draw(MEMBERS, STARTS), None)
+        if self._actuator.reach is None:  # a new policy needs the smoothing
+            shape = (self._imagination.horizon, MEMBERS, STARTS, self._policy.actions.num_outputs)
+            draws = draws._replace(noise=torch.from_numpy(self._noise * self._rng.standard_normal(shape, np.float32)))
+        retained = tuple((1 - decay) ** self._fits for decay in self._decays[[0, 1, 1]].tolist())
+        settings = _Settings(*rates, retained, self._pull, self._freedom)
+        norms, self._fields["policyLoss"], self._fields["valueLoss"] = self._learn_step(draws, settings)
+        return norms
+
+    def _learn(self, draws: _Draws, settings: _Settings) -> tuple[tuple[SupportsFloat, ...], Tensor, Tensor]:
+        norms = []
+        for rows in draws.fits:
+            loss = partial(fitting.compute_loss, self._world, self._select(rows, segments.LENGTH), self._actuator)
+            norms.append(self._model.step(loss, settings.model_rate, MAX_MODEL_NORM)[1])
+        for ensemble, share in zip(self._fitted, settings.retained, strict=True):
+            self._model.scale((*ensemble.hidden, ensemble.head), share)
+        policy_loss, played = self._improve_policy(draws, settings)
         value_loss = imagination.prepare_value_loss(self._world, played)
-        self._fields["valueLoss"] = self._values.queue_step(value_loss, model_rate, MAX_MODEL_NORM)
+        return tuple(norms), policy_loss, self._values.step(value_loss, settings.model_rate, MAX_MODEL_NORM)[0]
 
-    def _fit_model(self, rate: float) -> None:
-        fits = SCRATCH_FITS if self._actuator.reach is None else FITS
-        for _ in range(fits):
-            loss = partial(fitting.compute_loss, self._world, self._draw(self._fit_segments), self._actuator)
-            self._model.queue_step(loss, rate, MAX_MODEL_NORM)
-        for ensemble, decay in zip(self._fitted, self._decays[[0, 1, 1]].tolist(), strict=True):
-            self._model.scale((*ensemble.hidden, ensemble.head), (1 - decay) ** fits)
-
-    def _improve_policy(self, rate: float) -> imagination.Imagined:
-        starts, played = self._draw(STARTS, length=1), []
+    def _improve_policy(self, draws: _Draws, settings: _Settings) -> tuple[Tensor, imagination.Imagined]:
+        starts, played = self._select(draws.starts), []
 
         def compute_loss() -> Tensor:
-            rollouts, gain = self._imagine(starts)
+            rollouts, gain = self._imagine(starts, draws.noise)
             played.append(rollouts)
-            return imagination.compute_policy_loss(rollouts, gain, self._pull, self._freedom)
+            return imagination.compute_policy_loss(rollouts, gain, settings.pull, settings.freedom)
 
-        self._fields["policyLoss"] = self._actor.queue_step(compute_loss, rate, self._hyper.max_gradient_norm)
-        return played[0]
+        return self._actor.step(compute_loss, settings.policy_rate, self._hyper.max_gradient_norm)[0], played[0]
 
-    def _imagine(self, starts: fitting.Examples) -> tuple[imagination.Imagined, Tensor]:
-        """A correction is imagined without noise, since it is to run without. A new policy needs the smoothing."""
-        if self._actuator.reach is not None:
+    def _imagine(self, starts: fitting.Examples, noise: Tensor | None) -> tuple[imagination.Imagined, Tensor]:
+        if noise is None:
             played, gains = self._imagination.compare(starts, self._policy.compute_means, 1.0)
             return played, trust.count_gains(gains)[0]
-        shape = (self._imagination.horizon, MEMBERS, STARTS, self._policy.actions.num_outputs)
-        noise = upload(self._noise * self._rng.standard_normal(shape, np.float32), self._policy.device)
         played = self._imagination.play(starts, self._policy.compute_means, noise)
         return played, played.returns[:, 0].mean() / self._imagination.horizon
 
-    def _draw(self, count: int, length: int = segments.LENGTH) -> fitting.Examples:
-        """Return `count` of the round's segments for each member."""
-        rows = upload(self._rng.integers(ROUND_SEGMENTS, size=(MEMBERS, count)), self._policy.device)
+    def _compare(self, measure: Callable[..., Tensor], rows: Tensor) -> Tensor:
+        """The step function around one of `trust`'s comparisons with the controller."""
+        return measure(self._imagination, self._select(rows), self._policy.compute_means)
+
+    def _draw(self, *shape: int) -> Tensor:
+        """Return indices of the round's segments, on the host."""
+        return torch.from_numpy(self._rng.integers(ROUND_SEGMENTS, size=shape))
+
+    def _select(self, rows: Tensor, length: int = 1) -> fitting.Examples:
+        assert self._examples is not None
         return self._examples.select(rows, length)
 
     def _begin_round(self, experience: Experience) -> None:
@@ -143,16 +190,18 @@ class ModelBasedRule:
         actuator.follow_statistics()
         fitting.follow_scales(world, drawn, actuator)
         model = WorldPredictor(world, learns=False)
-        self._examples = fitting.make_examples(model, drawn, actuator)
+        self._examples = self._backend.hold(fitting.make_examples(model, drawn, actuator), self._examples)
         extremes = [find(each.rewards) for each in experience.sources.values() for find in (np.min, np.max)]
         rewards = upload(np.array(extremes, np.float32).clip(*bounds), self._policy.device)
         rewards = torch.cat((rewards, torch.stack(drawn.rewards.aminmax())))  # with those of hindsight's new goals
-        self._imagination = imagination.Imagination(world, actuator, self._hyper.discount, rewards)
+        self._imagination.follow_rewards(rewards)
 
-        held_out, learned = fitting.measure_errors(model, self._draw(ROUND_SEGMENTS // 2, length=1)).cpu().unbind(1)
+        rows = upload(self._draw(MEMBERS, ROUND_SEGMENTS // 2), self._policy.device)
+        counts = world.learned_steps.clamp_(min=experience.count_in_use()), self.optimizer_state[STEPS]
+        errors, *numbers = download((fitting.measure_errors(model, self._select(rows)), *counts))
+        (steps, self._earlier_steps), (held_out, learned) = map(float, numbers), torch.from_numpy(errors).unbind(1)
         self._decays.copy_(trust.adapt_decays(self._decays, held_out, learned))
         self._fields["stateError"], self._fields["rewardError"] = held_out.tolist()
-        steps = float(world.learned_steps.clamp_(min=experience.count_in_use()))
         if actuator.reach is None:
             self._pull, self._noise = 0.0, trust.narrow_noise(self._policy.initial_noise, steps)
             self._freedom = min(1.0, steps / trust.FREEDOM_STEPS)
@@ -164,20 +213,16 @@ class ModelBasedRule:
 
     def _compare_with_controller(self, experience: Experience) -> None:
         """Shrink the correction if the model prefers that, and note the gain that it predicts for an episode."""
-        act, positions = self._policy.compute_means, experience.buffer.steps.positions
         if self._rounds % CHECK_ROUNDS == 1:
-            share = trust.choose_share(self._imagination, self._draw(CHECK_STARTS, length=1), act)
+            share = trust.choose_share(self._rate_shares(self._draw(MEMBERS, CHECK_STARTS)).cpu())
             self._actor.scale(self._policy.policy_head.parameters(), share)
-        firsts = torch.arange(MEMBERS * CHECK_STARTS, device=self._policy.device).view(MEMBERS, -1)
-        gain = trust.predict_gain(self._imagination, self._examples.select(firsts, 1), act)
+        gain = self._predict_gain(torch.arange(MEMBERS * CHECK_STARTS).view(MEMBERS, -1))
+        positions = experience.buffer.steps.positions
         episode_steps = len(positions) / max(1, int(np.count_nonzero(positions == 0)))
-        self._fields["predictedGain"] = gain * episode_steps * float(self._world.scales.reward_size)
+        self._fields["predictedGain"] = gain * episode_steps * self._world.scales.reward_size
 
-    def finish_steps(self, experience: Experience) -> list[float]:
-        """Return the norms of the model's gradients. A policy's that is not finite only costs the policy that step."""
-        self._actor.finish_steps()
-        self._values.finish_steps()
-        return self._model.finish_steps()
+    def pause(self, experience: Experience) -> None:
+        """Do nothing."""
 
     def record(self) -> dict[str, SupportsFloat]:
         """Return the last losses, the model's errors on held-out steps, and its prediction of the gain."""

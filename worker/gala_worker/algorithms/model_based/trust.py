@@ -50,14 +50,18 @@ def count_gains(gains: Tensor) -> Tensor:
     return torch.where(gains > 0, most * torch.tanh(gains / most), gains).mean((0, 2))
 
 
-def choose_share(imagination: Imagination, starts: Examples, act: Callable[[Tensor], Tensor]) -> float:
-    """Return a correction's best of the `SHARES`, or 0. Gradients do not lead out of one whose rollouts all fail."""
-    counted = count_gains(imagination.compare(starts, act, *SHARES)[1]).nan_to_num(-math.inf)
+def rate_shares(imagination: Imagination, starts: Examples, act: Callable[[Tensor], Tensor]) -> Tensor:
+    """Return what the gains of a correction's `SHARES` count."""
+    return count_gains(imagination.compare(starts, act, *SHARES)[1]).nan_to_num(-math.inf)
+
+
+def choose_share(counted: Tensor) -> float:
+    """Return the best share by `rate_shares`, or 0. Gradients do not lead out of one whose rollouts all fail."""
     return SHARES[int(counted.argmax())] if counted.max() >= 0 else 0.0
 
 
-def predict_gain(imagination: Imagination, starts: Examples, act: Callable[[Tensor], Tensor]) -> float:
-    """Return the correction's gain over the controller, in reward sizes for each step.
+def predict_gain(imagination: Imagination, starts: Examples, act: Callable[[Tensor], Tensor]) -> Tensor:
+    """Return the correction's gain [] over the controller, in reward sizes for each step.
 
     That is the mean gain of correcting one stored step and no later one (Kakade and Langford 2002, lemma 6.1). Whole
     rollouts would understate it, since the model's states lack the disturbances that a correction answers.
@@ -65,7 +69,7 @@ def predict_gain(imagination: Imagination, starts: Examples, act: Callable[[Tens
     first = act(starts.states[0])
     zero, once = torch.zeros_like(first), iter([first])
     corrected, bare = (imagination.play(starts, each) for each in (lambda _: next(once, zero), lambda _: zero))
-    return float((corrected.returns - bare.returns)[:, 0].mean())
+    return (corrected.returns - bare.returns)[:, 0].mean()
 
 
 def adapt_decays(decays: Tensor, held_out: Tensor, learned: Tensor) -> Tensor:

@@ -6,11 +6,14 @@ The iterate is parameters + lead. The lead is the optimiser's own state, so goss
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import SupportsFloat
 
 import torch
 from torch import Tensor
 
 from gala_worker.algorithms.optimizers.adam import Adam
+from gala_worker.model.flat import merge_views
+from gala_worker.system.hardware.backend import Backend, Number
 
 LEAD = "optimizer.lead"
 EPSILON = 1e-8
@@ -19,21 +22,22 @@ EPSILON = 1e-8
 class AveragedAdam:
     """Optimises `parameters`, which approach the iterate by the share `rate` in each step."""
 
-    def __init__(self, parameters: Iterable[Tensor], *, rate: float) -> None:
+    def __init__(self, parameters: Iterable[Tensor], backend: Backend, *, rate: float) -> None:
         self._parameters, self._rate = list(parameters), rate
-        self._values = [each.detach() for each in self._parameters]
+        self._values = merge_views(self._parameters)
         self._saved = [torch.empty_like(each) for each in self._values]
-        sizes = [each.numel() for each in self._values]
-        self._lead = self._values[0].new_zeros(sum(sizes))
-        self._leads = [
-            part.view_as(each) for part, each in zip(torch.split(self._lead, sizes), self._values, strict=True)
-        ]
-        self._adam = Adam(self._lead, epsilon=EPSILON)
+        self._lead = self._values[0].new_zeros(sum(map(len, self._values)))
+        self._leads = torch.split(self._lead, [*map(len, self._values)])
+        parts = torch.split(self._lead, [each.numel() for each in self._parameters])
+        self._views = {id(each): (each.detach(), part) for each, part in zip(self._parameters, parts, strict=True)}
+        """Each parameter's average and lead."""
+        self._adam = backend.build(Adam, self._lead, epsilon=EPSILON)
         self.state = {**self._adam.state, LEAD: self._lead}
-        self.finish_steps = self._adam.finish_steps
 
-    def queue_step(self, compute_loss: Callable[[], Tensor], learning_rate: float, max_gradient_norm: float) -> Tensor:
-        """Take a step on the loss at the iterate, and return that loss; see `Adam.queue_step`."""
+    def step(
+        self, compute_loss: Callable[[], Tensor], learning_rate: Number, max_gradient_norm: Number
+    ) -> tuple[Tensor, SupportsFloat]:
+        """Take a step on the loss at the iterate. Return that loss and its gradient's norm; see `Adam.step`."""
         torch._foreach_copy_(self._saved, self._values)
         torch._foreach_add_(self._values, self._leads)
         try:
@@ -41,14 +45,11 @@ class AveragedAdam:
             gradient = torch.cat([each.flatten() for each in torch.autograd.grad(loss, self._parameters)])
         finally:
             torch._foreach_copy_(self._values, self._saved)
-        self._adam.queue_step(gradient, learning_rate=learning_rate, max_gradient_norm=max_gradient_norm)
+        norm = self._adam.step(gradient, learning_rate=learning_rate, max_gradient_norm=max_gradient_norm)
         torch._foreach_add_(self._values, self._leads, alpha=self._rate)
         self._lead.mul_(1 - self._rate)
-        return loss.detach()
+        return loss.detach(), norm
 
-    def scale(self, parameters: Iterable[Tensor], factor: float) -> None:
+    def scale(self, parameters: Iterable[Tensor], factor: Number) -> None:
         """Multiply some of the parameters, in the average and in the iterate."""
-        chosen = set(map(id, parameters))
-        for parameter, value, lead in zip(self._parameters, self._values, self._leads, strict=True):
-            if id(parameter) in chosen:
-                torch._foreach_mul_([value, lead], factor)
+        torch._foreach_mul_([view for each in parameters for view in self._views[id(each)]], factor)

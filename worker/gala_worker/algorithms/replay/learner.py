@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, SupportsFloat
 
 import torch
 from torch import Tensor
@@ -32,6 +32,7 @@ from gala_worker.checkpointing.state import Counters
 from gala_worker.rollout import Stepper
 from gala_worker.rollout.rewards import clips_rewards
 from gala_worker.system import time_shares
+from gala_worker.system.hardware.transfer import read_numbers
 from gala_worker.system.notices import notify
 
 MAX_RATE_FACTOR: Final = 2.0
@@ -55,7 +56,8 @@ class ReplayUpdate:
 
     def record(self) -> dict[str, Any]:
         """Return the update's fields for metrics.jsonl. The losses are those of its last gradient step."""
-        return {name: each if isinstance(each, int) else float(each) for name, each in self.fields.items()}
+        numbers = {name: each for name, each in self.fields.items() if not isinstance(each, int)}
+        return self.fields | dict(zip(numbers, read_numbers([*numbers.values()]), strict=True))
 
 
 class ReplayLearner(GossipAlgorithm, StepKeeper):
@@ -67,8 +69,8 @@ class ReplayLearner(GossipAlgorithm, StepKeeper):
         self._task: str | None = None
         self._has_mixed = False
         self._learning_rate, self._rate_factor = self._hyper.learning_rate, 1.0
-        self._norms: list[float] = []
-        """The gradient norms of the present update."""
+        self._norms: list[SupportsFloat] = []
+        """The gradient norms of the present update. They are read at its end."""
 
     def begin(self, stepper: Stepper | None, counters: Counters) -> None:
         """Load the experience, and join the ring. The steps that the run has made so far earn no gradient steps."""
@@ -123,7 +125,7 @@ class ReplayLearner(GossipAlgorithm, StepKeeper):
         self._hooks.after_rollout()
         ring.end_update()
         self._check_dropped_steps()
-        is_skipped = 2 * kept < made or 2 * sum(map(math.isfinite, self._norms)) < len(self._norms)
+        is_skipped = 2 * kept < made or 2 * sum(map(math.isfinite, read_numbers(self._norms))) < len(self._norms)
         norm = None if before is None else float(torch.dist(trainable, before))
         return ReplayUpdate(self._describe(), norm, is_skipped)
 
@@ -147,11 +149,11 @@ class ReplayLearner(GossipAlgorithm, StepKeeper):
         is_last = False
         while pace.owes_step and not is_last:
             time_shares.switch(time_shares.LEARNING)
-            self.rule.step(experience, self._learning_rate, self._rate_factor)
+            self._norms += self.rule.step(experience, self._learning_rate, self._rate_factor)
             is_last = pace.count_step(ring.now()) or self.setup.stopping()
             exchanges = pace.made % EXCHANGE_STEPS == 0
             if is_last or exchanges:
-                self._norms += self.rule.finish_steps(experience)
+                self.rule.pause(experience)
             if exchanges:
                 self._exchange(is_due=pace.made % DUE_EXCHANGE_STEPS == 0)
                 self.setup.on_work()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Protocol, SupportsFloat
 
 from torch import Tensor
@@ -25,11 +25,14 @@ class UpdateRule(Protocol):
     def count_first_steps(self, total_steps: int) -> int:
         """Return the run's steps before the first gradient step of a new policy without recorded steps."""
 
-    def step(self, experience: Experience, learning_rate: float, rate_factor: float) -> None:
-        """Make one gradient step, or queue it on a GPU. `rate_factor` on its rates makes up for mixing."""
+    def step(self, experience: Experience, learning_rate: float, rate_factor: float) -> Sequence[SupportsFloat]:
+        """Make one gradient step, or queue it on a GPU, and return the norms of its gradients.
 
-    def finish_steps(self, experience: Experience) -> list[float]:
-        """Return the gradient norms of the steps since the last call. It is called before every exchange and pause."""
+        `rate_factor` on its rates makes up for mixing.
+        """
+
+    def pause(self, experience: Experience) -> None:
+        """Note that a series of gradient steps has ended, for an exchange or for the simulators."""
 
     def record(self) -> dict[str, SupportsFloat]:
         """Return the last step's fields for metrics.jsonl. They may be on a GPU, and must be copies."""

@@ -1,1 +1,1 @@
-"""Soft actor-critic as an `UpdateRule`: `rule` prepares the minibatches, and `step` learns from one."""
+"""Soft actor-critic as an `UpdateRule`: `rule` prepares the minibatches, and `step` follows their `gradient`."""

@@ -6,9 +6,12 @@ from typing import NamedTuple
 
 from torch import Tensor
 
+from gala_worker.algorithms.sac.value_curve import Bend
+from gala_worker.system.hardware.backend import Number
+
 
 class Minibatch(NamedTuple):
-    """N steps, prepared for the networks and on the learner's device."""
+    """N steps, prepared for the networks. A step function gets them on the learner's device."""
 
     actor_inputs: Tensor
     """[2 N, ...], the observations and then the next ones."""
@@ -24,6 +27,15 @@ class Minibatch(NamedTuple):
     """[2 N, D], standard normal, for the policy's actions at the inputs."""
     excess: float = 1.0
     """`RewardScale.excess`. It bends the `ValueCurve`, and multiplies the norm at which the gradient is clipped."""
+
+
+class Terms(NamedTuple):
+    """What changes in the losses over a run; see the attributes of `SAC`."""
+
+    target_entropy: Number
+    cooling: Number
+    pull: Number | None
+    bend: Bend | None
 
 
 class Losses(NamedTuple):

@@ -12,7 +12,9 @@ raise the temperature, and with that the critics' errors.
 from __future__ import annotations
 
 import math
-from typing import Final
+from typing import Final, SupportsFloat
+
+from gala_worker.system.hardware.transfer import read_numbers
 
 TRUST: Final = 16_000.0
 NOISE_PULL: Final = 0.3
@@ -31,10 +33,18 @@ class Pull:
         self._error: float | None = None
         self.awaited = 0
         """The calls of `follow` before `weight` may be used."""
+        self.unread: list[tuple[SupportsFloat, int]] = []
+        """Arguments of `follow` whose losses may still be on a GPU."""
 
     def forget(self) -> None:
         """Note that the critics are trained ones, whose errors this process has not seen."""
-        self._error, self.awaited = None, MEASURED_MINIBATCHES
+        self._error, self.awaited, self.unread = None, MEASURED_MINIBATCHES, []
+
+    def catch_up(self) -> None:
+        """Follow the `unread` losses. The host waits once for a GPU."""
+        unread, self.unread = self.unread, []
+        for loss, (_, steps) in zip(read_numbers([loss for loss, _ in unread]), unread, strict=True):
+            self.follow(loss, steps)
 
     def follow(self, critic_loss: float, steps: int) -> None:
         """Take a minibatch's mean squared error into account, after the run has learned from that many `steps`."""

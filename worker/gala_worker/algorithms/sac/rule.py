@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final, SupportsFloat
 
@@ -24,12 +24,12 @@ from gala_worker.algorithms.replay.experience import Experience
 from gala_worker.algorithms.replay.rewards.outliers import OutlierCheck
 from gala_worker.algorithms.replay.rewards.scale import RewardScale
 from gala_worker.algorithms.replay.steps.buffer import Steps
-from gala_worker.algorithms.sac.minibatch import Losses, Minibatch
+from gala_worker.algorithms.sac.minibatch import Minibatch
 from gala_worker.algorithms.sac.pull import Pull
 from gala_worker.algorithms.sac.step import SAC
 from gala_worker.checkpointing.checkpoint import VALUE_CURVE
 from gala_worker.model.policy import SoftActorCritic
-from gala_worker.system.hardware.transfer import upload
+from gala_worker.system.hardware.backend import Number
 
 MAX_FIRST_STEPS: Final = 2048
 """See `SacRule.count_first_steps`."""
@@ -48,12 +48,13 @@ class SacRule:
         assert isinstance(acting.policy, SoftActorCritic)
         self.policy, hyper = acting.policy, acting.spec.hyperparameters
         self._hyper, self._size = hyper, hyper.minibatch_steps or DEFAULT_MINIBATCH_STEPS
-        self.sac = SAC(self.policy, setup.flat, hyper, acting.compute_type)
+        self.sac = SAC(self.policy, setup.flat, hyper, acting.backend)
         self.scale = RewardScale(self.policy.critics.reward_scale, hyper)
         self._outliers = OutlierCheck(self.scale.limit)
         self._pull = Pull() if acting.spec.environment.corrected else None
         self._block: Iterator[Minibatch] = iter(())
-        self._losses = Losses(*torch.zeros(3))
+        self._convert_step = acting.backend.compile(self._convert, "the preparation of minibatches")
+        self._unread_steps, self._max_unread = 0, acting.backend.statistics_steps
 
     @property
     def optimizer_state(self) -> Mapping[str, Tensor]:
@@ -68,26 +69,27 @@ class SacRule:
         wanted = FIRST_STEPS * self.policy.actions.num_outputs
         return max(count_warm_up(total_steps), min(wanted, MAX_FIRST_STEPS, total_steps // 8))
 
-    def step(self, experience: Experience, learning_rate: float, rate_factor: float) -> None:
+    def step(self, experience: Experience, learning_rate: float, rate_factor: float) -> Sequence[SupportsFloat]:
         """Queue a gradient step. Critics that have been trained elsewhere are first measured for the pull."""
         if (pull := self._pull) is not None:
             while pull.awaited:
-                losses = self.sac.differentiate(self.take_minibatch(experience))
-                pull.follow(float(losses.critic), experience.count_in_use())
-            self.sac.pull = pull.weight
+                self.sac.differentiate(self.take_minibatch(experience))
+                pull.follow(float(self.sac.gradient.losses.critic), experience.count_in_use())
+            self.sac.pull, self._unread_steps = pull.weight, self._unread_steps + 1
         if self._hyper.target_entropy is None and self._hyper.learning_rate_schedule == "settling":
             # A noisy policy keeps its distance from a limit, and its greedy action would keep it too.
             fall = (1 - learning_rate / self._hyper.learning_rate) * (DEFAULT_TARGET_ENTROPY - SETTLED_TARGET_ENTROPY)
             self.sac.target_entropy = DEFAULT_TARGET_ENTROPY - fall
             self.sac.cooling = math.exp(-fall / self.scale.excess)  # a rare large penalty is worth the distance
-        self._losses = self.sac.step(self.take_minibatch(experience), learning_rate, rate_factor)
+        return [self.sac.step(self.take_minibatch(experience), learning_rate, rate_factor)]
 
-    def finish_steps(self, experience: Experience) -> list[float]:
-        """Wait for the queued steps, and let the pull follow the critics' last errors."""
-        norms = self.sac.optimizer.finish_steps()
+    def pause(self, experience: Experience) -> None:
+        """Let the pull follow the critics' last errors. A GPU's are read only every few gradient steps."""
         if self._pull is not None:
-            self._pull.follow(float(self._losses.critic), experience.count_in_use())
-        return norms
+            self._pull.unread.append((self.sac.gradient.losses.critic.clone(), experience.count_in_use()))
+            if self._unread_steps >= self._max_unread:
+                self._unread_steps = 0
+                self._pull.catch_up()
 
     def take_minibatch(self, experience: Experience) -> Minibatch:
         """Return the next minibatch of the present block. For a new block, the reward scale first makes a step."""
@@ -103,18 +105,24 @@ class SacRule:
 
     def _prepare(self, steps: Steps, count: int, rng: np.random.Generator) -> Iterator[Minibatch]:
         """Return `count` minibatches. A time limit without its last observation is bootstrapped from the one before."""
-        device, shape = self.policy.device, steps.observations.shape[1:]
+        shape, scale = steps.observations.shape[1:], self.scale
         rows = np.stack([it.reshape(count, -1, *shape) for it in (steps.observations, steps.next_observations)], 1)
-        inputs = self.policy.prepare_inputs(upload(rows.reshape(-1, *shape), device))
+        observations, rewards = map(torch.from_numpy, (rows.reshape(-1, *shape), scale.clip(steps.rewards)))
+        actor, critic, rewards = self._convert_step(observations, rewards, scale.own)
         discounts = np.where(steps.terminated, 0, self._hyper.discount).astype(np.float32)
         noise = rng.standard_normal((2 * steps.size, steps.actions.shape[1]), np.float32)
-        arrays = steps.actions, self.scale.apply(steps.rewards), discounts, noise
-        parts = inputs.actor, inputs.critic, *(upload(each, device) for each in arrays)
-        return map(partial(Minibatch, excess=self.scale.excess), *(each.chunk(count) for each in parts), strict=False)
+        actions, *rest = map(torch.from_numpy, (steps.actions, discounts, noise))
+        parts = actor, critic, actions, rewards, *rest
+        return map(partial(Minibatch, excess=scale.excess), *(each.chunk(count) for each in parts), strict=False)
+
+    def _convert(self, observations: Tensor, rewards: Tensor, own_scale: Number | None) -> tuple[Tensor, ...]:
+        """The step function of a block. It applies the observations' statistics and the ring's reward scale."""
+        inputs = self.policy.prepare_inputs(observations)
+        return inputs.actor, inputs.critic, self.scale.divide(rewards, own_scale)
 
     def record(self) -> dict[str, SupportsFloat]:
         """Return the last step's losses, and the temperature."""
-        critic, actor, entropy = (each.clone() for each in self._losses)
+        critic, actor, entropy = (each.clone() for each in self.sac.gradient.losses)
         temperature = self.policy.critics.log_temperature.detach().exp() * self.sac.cooling
         return {"policyLoss": actor, "valueLoss": critic, "entropy": entropy, "temperature": temperature}
 

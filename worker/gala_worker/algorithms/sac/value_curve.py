@@ -8,10 +8,12 @@ With K = 1, the output -11 stands for -22,026. K is infinite until rare penaltie
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 import torch
 from torch import Tensor
+
+from gala_worker.system.hardware.backend import Number
 
 KNEE_FACTOR: Final = 2.0
 """K is this many times the median magnitude of the outputs, so usual values stay linear."""
@@ -23,40 +25,52 @@ KNEE_RATE: Final = 0.01
 MAX_EXPONENT: Final = 25.0
 
 
+class Bend(NamedTuple):
+    """One step of the knee: 1 / K approaches `strength` over the knee of the minibatch, by the share `rate`."""
+
+    strength: Number
+    rate: Number
+
+
 class ValueCurve:
     """The curve of one learner. K follows from the critics' outputs, so it is neither stored nor sent."""
 
-    def __init__(self) -> None:
-        self.curvature: Tensor | None = None
-        """[], 1 / K; None while the curve has always been the identity."""
-        self._is_new = True
+    def __init__(self, device: torch.device) -> None:
+        self.is_bent = False
+        """False while the curve has always been the identity."""
+        self._curvature, self._is_new = torch.zeros((), device=device), True
 
-    def follow(self, outputs: Tensor, excess: float) -> None:
-        """Move the knee for the critics' `outputs` on a minibatch with this `Minibatch.excess`."""
+    def choose_bend(self, excess: float) -> Bend | None:
+        """Return the argument of `follow` for the next minibatch, which has this `Minibatch.excess`."""
         is_new, self._is_new = self._is_new, False
-        if self.curvature is None:
-            if excess == 1:
-                return
-            self.curvature = outputs.new_zeros(())
+        self.is_bent |= excess != 1
+        return Bend(1 - 1 / excess, 1.0 if is_new else KNEE_RATE) if self.is_bent else None
+
+    def follow(self, outputs: Tensor, bend: Bend | None) -> Tensor | None:
+        """Move the knee for the critics' `outputs` on a minibatch. Return the curvature 1 / K [], or None if it is 0."""
+        if bend is None:
+            return None
         knee = (KNEE_FACTOR * outputs.abs().median().nan_to_num()).clamp(MIN_KNEE, MAX_KNEE)
-        self.curvature.lerp_((1 - 1 / excess) / knee, 1.0 if is_new else KNEE_RATE)
+        return self._curvature.lerp_(bend.strength / knee, bend.rate)
 
-    def decode(self, outputs: Tensor) -> Tensor:
-        """Return the values of outputs."""
-        return outputs if self.curvature is None else self._evaluate(outputs)[0]
 
-    def compute_errors(self, outputs: Tensor, targets: Tensor, out: Tensor | None = None) -> Tensor:
-        """Return (value(outputs) - targets) / value'(outputs), in the units of the outputs.
+def decode(outputs: Tensor, curvature: Tensor | None) -> Tensor:
+    """Return the values of outputs."""
+    return outputs if curvature is None else _evaluate(outputs, curvature)[0]
 
-        The divisor does not depend on the target, so the errors cancel where the value is the targets' mean. A loss on
-        the targets' logarithm, or on clipped ones, would accept a gamble with a rare large cost.
-        """
-        if self.curvature is None:
-            return torch.sub(outputs, targets, out=out)
-        values, slopes = self._evaluate(outputs)
-        return torch.div(values.sub_(targets), slopes, out=out)
 
-    def _evaluate(self, outputs: Tensor) -> tuple[Tensor, Tensor]:
-        assert self.curvature is not None
-        slopes = (outputs * self.curvature).neg_().sub_(1).clamp_(0, MAX_EXPONENT).exp_()
-        return torch.maximum(outputs, -1 / self.curvature).mul_(slopes), slopes
+def compute_errors(outputs: Tensor, targets: Tensor, curvature: Tensor | None, out: Tensor | None = None) -> Tensor:
+    """Return (value(outputs) - targets) / value'(outputs), in the units of the outputs.
+
+    The divisor does not depend on the target, so the errors cancel where the value is the targets' mean. A loss on
+    the targets' logarithm, or on clipped ones, would accept a gamble with a rare large cost.
+    """
+    if curvature is None:
+        return torch.sub(outputs, targets, out=out)
+    values, slopes = _evaluate(outputs, curvature)
+    return torch.div(values.sub_(targets), slopes, out=out)
+
+
+def _evaluate(outputs: Tensor, curvature: Tensor) -> tuple[Tensor, Tensor]:
+    slopes = (outputs * curvature).neg_().sub_(1).clamp_(0, MAX_EXPONENT).exp_()
+    return torch.maximum(outputs, -1 / curvature).mul_(slopes), slopes

@@ -12,7 +12,8 @@ from gala_worker.algorithms.a2c.gradient import A2CGradient, RolloutTensors
 from gala_worker.algorithms.optimizers.adam import Adam
 from gala_worker.algorithms.optimizers.rmsprop import RMSprop
 from gala_worker.algorithms.ppo.gradient import PPOGradient
-from gala_worker.backends.cpu import numpy_mlp, numpy_optimizers
+from gala_worker.algorithms.sac.gradient import SacGradient
+from gala_worker.backends.cpu import mlp_gradient, numpy_mlp, numpy_optimizers
 from gala_worker.backends.cpu.actors import CachingActor, NumpyActor
 from gala_worker.backends.cpu.cache.rollout import ActivationCache
 from gala_worker.backends.cpu.numpy_gradient import NumpyA2CGradient, NumpyPPOGradient
@@ -52,6 +53,8 @@ class CpuBackend(Backend):
         if kind is Adam or kind is RMSprop:
             small = numpy_optimizers.NumpyAdam if kind is Adam else numpy_optimizers.NumpyRMSprop
             return small if len(args[0]) <= numpy_optimizers.SMALL else None
+        if kind is SacGradient:
+            return mlp_gradient.MlpGradient if mlp_gradient.is_supported(args[0], self.compute_type) else None
         is_mlp = numpy_mlp.is_supported(args[0], self.compute_type)
         if kind is Actor:
             return NumpyActor if is_mlp else CachingActor

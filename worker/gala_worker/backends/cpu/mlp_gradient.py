@@ -1,6 +1,6 @@
-"""`SAC.differentiate` for the built-in MLP, with a hand-written backward pass on buffers that are allocated once.
+"""`SacGradient` for the built-in MLP, with a hand-written backward pass on buffers that are allocated once.
 
-A small network's time goes into autograd's bookkeeping and into temporaries. `SAC.differentiate` defines the result,
+A small network's time goes into autograd's bookkeeping and into temporaries. The base class defines the result,
 and a test compares the two. N is the size of a minibatch, and D that of an action.
 """
 
@@ -13,14 +13,16 @@ from typing import Any, Final
 import torch
 from torch import Tensor
 
-from gala_worker.algorithms.sac.minibatch import Losses, Minibatch
+from gala_worker.algorithms.sac.gradient import SacGradient
+from gala_worker.algorithms.sac.minibatch import Minibatch, Terms
 from gala_worker.algorithms.sac.pull import NOISE_PULL
-from gala_worker.algorithms.sac.value_curve import ValueCurve
+from gala_worker.algorithms.sac.value_curve import ValueCurve, compute_errors, decode
 from gala_worker.model.distributions import HALF_LOG_TAU, MAX_LOG_STD, MIN_LOG_STD
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.critics import NORM_EPSILON
 from gala_worker.model.networks.network import Mlp
 from gala_worker.model.policy import SoftActorCritic
+from gala_worker.system.hardware.backend import Number
 
 aten: Final = torch.ops.aten
 _HALF_RANGE: Final = (MAX_LOG_STD - MIN_LOG_STD) / 2
@@ -92,12 +94,12 @@ class _CriticPass:
         return self._by_actions if of_parameters else torch.bmm(gradient, weight, out=self._by_actions)
 
 
-class MlpGradient:
+class MlpGradient(SacGradient):
     """The gradient of a policy that `is_supported`. The first minibatch decides the size of the buffers."""
 
-    def __init__(self, policy: SoftActorCritic, flat: FlatState, curve: ValueCurve) -> None:
-        self._curve, self._size = curve, 0
-        self._online, self._target = [each.detach() for each in policy.critics.online], policy.critics.target
+    def __init__(self, policy: SoftActorCritic, flat: FlatState, curve: ValueCurve, compute_type: torch.dtype) -> None:
+        super().__init__(policy, flat, curve, compute_type)
+        self._target, self._size = policy.critics.target, 0
         assert isinstance(policy.trunk, Mlp)
         layers: list[Any] = [*policy.trunk.layers, policy.policy_head]
         self._actor = [(layer.weight.detach(), layer.weight.detach().T, layer.bias.detach()) for layer in layers]
@@ -115,25 +117,23 @@ class MlpGradient:
         self._by_hidden = [new(n, len(bias)) for _, _, bias in self._actor]
         self._encoded, self._std, self._normal, self._actions, self._terms = new(5, 2 * n, d)
         self._log_probs, self._targets, self._temperature = new(2 * n), new(n), new(())
-        self._losses = Losses(new(()), new(()), new(()))
         self._critics = _CriticPass(self._online, n, d)
 
     @torch.no_grad()
-    def differentiate(self, batch: Minibatch, target_entropy: float, pull: float | None, cooling: float) -> Losses:
-        """See `SAC.differentiate`. The next call overwrites the result."""
+    def differentiate(self, batch: Minibatch, terms: Terms) -> None:
         if len(batch.actions) != self._size:
             self._allocate(batch)
-        n, critics, losses = self._size, self._critics, self._losses
-        temperature = torch.exp(self._log_temperature, out=self._temperature).mul_(cooling)
+        n, critics, losses, pull = self._size, self._critics, self.losses, terms.pull
+        temperature = torch.exp(self._log_temperature, out=self._temperature).mul_(terms.cooling)
         features, next_features = batch.critic_inputs.chunk(2)
         self._act(batch)
 
         lower = torch.minimum(*critics.forward(next_features, self._actions[n:], self._target), out=self._targets)
         outputs = critics.forward(features, batch.actions, self._online)
-        self._curve.follow(outputs, batch.excess)
-        targets = self._curve.decode(lower)
+        curvature = self._curve.follow(outputs, terms.bend)
+        targets = decode(lower, curvature)
         targets.addcmul_(self._log_probs[n:], temperature, value=-1).mul_(batch.discounts).add_(batch.rewards)
-        errors = self._curve.compute_errors(outputs, targets, out=critics.by_values)
+        errors = compute_errors(outputs, targets, curvature, out=critics.by_values)
         torch.dot(errors.view(-1), errors.view(-1), out=losses.critic).mul_(1 / (2 * n))
         errors.mul_(1 / n)
         critics.backward(self._of_critics)
@@ -150,8 +150,7 @@ class MlpGradient:
             by_actions.add_(actions, alpha=2 * NOISE_PULL / n)
         self._backward_actor(batch, by_actions, pull)
 
-        torch.sub(losses.entropy, target_entropy * batch.noise.shape[1], out=self._of_temperature)
-        return losses
+        torch.sub(losses.entropy, terms.target_entropy * batch.noise.shape[1], out=self._of_temperature)
 
     def _act(self, batch: Minibatch) -> None:
         """Compute `SquashedGaussian.reparameterise` for all 2 N inputs."""
@@ -168,13 +167,13 @@ class MlpGradient:
         terms.sub_(aten.softplus.out(normal, -2, 20, out=normal), alpha=-4)  # it gives softplus(-2 x) / -2
         torch.sum(terms, 1, out=self._log_probs).neg_().sub_(d * (HALF_LOG_TAU + 2 * math.log(2)))
 
-    def _backward_actor(self, batch: Minibatch, by_actions: Tensor, pull: float | None) -> None:
+    def _backward_actor(self, batch: Minibatch, by_actions: Tensor, pull: Number | None) -> None:
         n, d = batch.actions.shape
         gradient, actions = self._by_hidden[-1], self._actions[:n]
         aten.tanh_backward.grad_input(by_actions, actions, grad_input=by_actions)
         gradient[:, :d] = by_actions.addcmul_(actions, self._temperature, value=2 / n)
         if pull is not None:
-            gradient[:, :d].add_(self._hidden[-1][:n, :d], alpha=2 * pull / n)
+            gradient[:, :d].add_(self._hidden[-1][:n, :d], alpha=2 * float(pull) / n)
         by_actions.mul_(self._std[:n]).mul_(batch.noise[:n]).sub_(self._temperature, alpha=1 / n).mul_(_HALF_RANGE)
         gradient[:, d:] = aten.tanh_backward.grad_input(by_actions, self._encoded[:n], grad_input=by_actions)
         for index in reversed(range(len(self._actor))):

@@ -10,6 +10,7 @@ from typing import Final
 
 import numpy as np
 import numpy.typing as npt
+import torch
 from torch import Tensor
 
 from gala.spec import Hyperparameters
@@ -18,9 +19,10 @@ from gala_worker.algorithms.replay.rewards.outliers import OUTLIER_RATIO, find_d
 from gala_worker.algorithms.replay.rewards.sizes import measure_excess
 from gala_worker.algorithms.replay.steps.buffer import Steps
 from gala_worker.environments.base import Rewards
+from gala_worker.system.hardware.backend import Number
 
 SCALE_RATE: Final = 0.05
-"""The share by which the ring's reward scale approaches this learner's in one `follow`."""
+"""The share by which the ring's reward scale approaches this learner's in one `divide`."""
 SCALE_GROWTH: Final = 1.02
 """The growth of the buffer after which its rewards are measured again, or fewer steps if it is full."""
 MAX_OUTLIERS: Final = 2
@@ -35,7 +37,7 @@ The critics would otherwise fit it, and the actor would avoid its surroundings f
 
 
 class RewardScale:
-    """One learner's view of the scale. Only `follow` and `allow_for` change it."""
+    """One learner's view of the scale. Only `allow_for` waits for a GPU."""
 
     def __init__(self, shared: Tensor, hyper: Hyperparameters) -> None:
         """`shared` [] is the scale in the policy, which the ring averages."""
@@ -45,14 +47,26 @@ class RewardScale:
         """False in a run that began without `value_curve`, whose critics are in units of the root mean square."""
         self.excess = 1.0
         """The root mean square of the rewards over their scale. It exceeds 1 where rare penalties dominate."""
-        self._factor, self._own_scale, self._bound, self._next_measurement = 1.0, 0.0, np.inf, 0.0
+        self.own: float | None = None
+        """The scale of this learner's experience; None without rewards, or if they are not normalised."""
+        self._bound, self._next_measurement, self._max_scale = np.inf, 0.0, max(map(abs, self._range))
         self._measured, self._largest = 0, 0.0
         """`ReplayBuffer.added` at the last `follow`, and the largest magnitude of a reward at the last measurement."""
         self._lacking, self._lacking_scale = 0, 0.0
 
-    def apply(self, rewards: Rewards) -> Rewards:
-        """Return the rewards [N] to learn from."""
-        return (self.limit(rewards).clip(-self._bound, self._bound) * self._factor).astype(np.float32)
+    def clip(self, rewards: Rewards) -> npt.NDArray[np.float64]:
+        """Return stored rewards [N] for `divide`."""
+        return self.limit(rewards).clip(-self._bound, self._bound)
+
+    def divide(self, clipped: Tensor, own: Number | None) -> Tensor:
+        """Move the ring's scale towards `own`, and return the rewards [N] to learn from. It is a step function."""
+        if not self._normalises:
+            return clipped.float()
+        shared = self._read_shared()
+        if own is not None:  # a far smaller scale would give the critics huge targets while it rises
+            shared = torch.where(shared == 0, own, shared + SCALE_RATE * (own - shared)).clamp_(min=own / 4)
+            self._shared.copy_(shared)
+        return (clipped / torch.where(shared == 0, 1.0, shared)).float()
 
     def limit(self, rewards: Rewards) -> npt.NDArray[np.float64]:
         """Return rewards within `rewardRange`. The buffer keeps the whole ones, so a resume may change the range."""
@@ -68,11 +82,11 @@ class RewardScale:
 
         A trained policy's rewards alone have another scale, and a quick change to it would spoil the critics.
         """
-        self._lacking_scale, self._next_measurement = self._read_shared(), 0.0
+        self._lacking_scale, self._next_measurement = float(self._read_shared()), 0.0
         self._lacking = lacking if self._lacking_scale else 0
 
     def follow(self, experience: Experience, drawn: Steps) -> bool:
-        """Move the ring's scale towards that of the experience. Return whether that has been measured again.
+        """Measure `own` and `excess` again if the experience has changed enough, and return whether it has.
 
         With hindsight the `drawn` steps count too, since the real ones may have no success to take a scale from.
         """
@@ -84,16 +98,11 @@ class RewardScale:
         if is_due := buffer.added >= self._next_measurement or bool(largest > 2 * self._largest):
             self._measure(experience, relabelled)
             self._next_measurement = buffer.added + (SCALE_GROWTH - 1) * len(buffer)
-        shared, own = self._read_shared(), self._own_scale
-        if own:  # a far smaller scale would give the critics huge targets while it rises
-            shared = max(shared + SCALE_RATE * (own - shared) if shared else own, own / 4)
-            self._shared.fill_(shared)
-        self._factor = 1 / shared if shared else 1.0
         return is_due
 
-    def _read_shared(self) -> float:
+    def _read_shared(self) -> Tensor:
         """Return the ring's scale. One beyond `rewardRange` is from before that was set."""
-        return min(float(self._shared), max(map(abs, self._range)))
+        return self._shared.double().clamp_(max=self._max_scale)
 
     def _measure(self, experience: Experience, relabelled: Sequence[Rewards]) -> None:
         buffer, stored = experience.buffer, list(experience.sources.values())
@@ -113,7 +122,7 @@ class RewardScale:
         squares /= self.excess**2
         lacking = min(self._lacking, buffer.capacity - len(buffer))
         squares[0] += lacking / (lacking + len(buffer)) * (self._lacking_scale**2 - squares[0])
-        self._own_scale = float(np.sqrt(squares.mean()))
+        self.own = float(np.sqrt(squares.mean())) or None
 
     def _is_excess_of_divergence(self, stored: Sequence[Steps], clipped: Sequence[npt.NDArray[np.float64]]) -> bool:
         """Return whether the `clipped` rewards of the stored steps have no excess without a diverged episode."""
