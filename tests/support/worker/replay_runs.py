@@ -12,8 +12,6 @@ import torch
 from gymnasium import spaces
 from gymnasium.vector import AutoresetMode, SyncVectorEnv
 
-from gala_worker.algorithms.sac.minibatch import Losses
-
 with mock.patch.object(sys, "path", [str(Path(__file__).parents[3] / "benchmarks/shared"), *sys.path]):
     from virtual_run import VirtualRun
 
@@ -50,13 +48,7 @@ def take_minibatch(learner):
 def replace_gradients(run, on_step=lambda rank, batch: None):
     """Call `on_step` in place of each gradient's computation. All else is real, the optimiser's step too."""
     for rank, learner in enumerate(list_learners(run)):
-
-        def differentiate(batch, rank=rank):
-            on_step(rank, batch)
-            return Losses(*torch.zeros(3))
-
-        assert callable(learner.rule.sac._differentiate)
-        learner.rule.sac._differentiate = differentiate
+        learner.rule.sac.gradient.differentiate = lambda batch, terms, rank=rank: on_step(rank, batch)
 
 
 @torch.no_grad()

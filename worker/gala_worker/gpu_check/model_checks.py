@@ -20,6 +20,7 @@ from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.world import MEMBERS, WorldPredictor
 from gala_worker.model.policy import ModelBasedActor, SoftActorCritic
 from gala_worker.players import Player
+from gala_worker.system.hardware.backend import Backend
 
 PLAYED_STEPS: Final = 300
 RETURN_HORIZON: Final = 50
@@ -106,7 +107,7 @@ def _step_sac(policy: SoftActorCritic, rows: Tensor, device: torch.device, dtype
     noise = torch.randn(3 * size, policy.actions.num_outputs, generator=torch.Generator().manual_seed(0)).to(device)
     ones = torch.ones(size, device=device)
     batch = Minibatch(inputs.actor, inputs.critic, noise[:size].tanh(), ones, ones / 2, noise[size:])
-    SAC(policy, flat, Hyperparameters(), dtype).step(batch, 0.0)
+    SAC(policy, flat, Hyperparameters(), Backend(device, dtype)).step(batch, 0.0)
     return [flat.gradient_of(weight).cpu().flatten().clone() for weight in policy.parameters() if weight.ndim > 1]
 
 
@@ -124,7 +125,9 @@ def _differentiate_model(policy: ModelBasedActor, observations: Tensor, device: 
     fitting.follow_scales(world, drawn, actuator)
     rows = torch.arange(states.shape[1], device=device).expand(MEMBERS, -1)
     examples = fitting.make_examples(WorldPredictor(world, learns=False), drawn, actuator).select(rows)
-    played = imagination.Imagination(world, actuator, 0.9, 1e6 * rewards).play(examples, policy.compute_means)
+    imagined = imagination.Imagination(world, actuator, 0.9)
+    imagined.follow_rewards(1e6 * rewards)
+    played = imagined.play(examples, policy.compute_means)
     loss = fitting.compute_loss(world, examples, actuator) + imagination.prepare_value_loss(world, played)()
     loss = loss + imagination.compute_policy_loss(played, played.returns[:, 0].mean(), 0.0, 1.0)
     weights = [each for each in policy.parameters() if each.ndim > 1 and each.requires_grad]

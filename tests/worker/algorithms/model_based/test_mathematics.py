@@ -12,6 +12,7 @@ from gala_worker.algorithms.model_based import fitting, imagination, segments, t
 from gala_worker.algorithms.model_based.actuator import Actuator
 from gala_worker.algorithms.optimizers.averaged import AveragedAdam
 from gala_worker.algorithms.replay.steps.buffer import ReplayBuffer, Steps
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.environments.creation.control.correction import ACTION_KEY, Correction
 from gala_worker.environments.spaces.packing import Entry, join_entries
 from gala_worker.model import make_policy
@@ -61,7 +62,9 @@ class Case:
         return torch.autograd.grad(loss, [self.world.dynamics.linear, self.world.outcomes.biases[-1]])
 
     def imagine(self):
-        return imagination.Imagination(self.world, self.actuator, 0.9, torch.tensor([-1e5, 1e5]))
+        made = imagination.Imagination(self.world, self.actuator, 0.9)
+        made.follow_rewards(torch.tensor([-1e5, 1e5]))
+        return made
 
 
 @pytest.fixture
@@ -244,7 +247,8 @@ def test_a_correction_that_the_model_finds_harmful_is_taken_back(case, slope, sh
     case.world.outcomes.linear.data[:, 6, 0] = slope / 10  # the reward follows the first action's change
     with torch.no_grad():
         question = case.imagine(), case.make_examples(), lambda states: 0.5 + 0 * states[..., :2]
-        assert (trust.choose_share(*question), np.sign(trust.predict_gain(*question))) == (share, slope)
+        assert trust.choose_share(trust.rate_shares(*question)) == share
+        assert trust.predict_gain(*question).sign() == slope
 
 
 def test_segments_follow_an_episode_through_a_buffer_that_interleaves_and_overwrites():
@@ -275,10 +279,10 @@ def test_segments_follow_an_episode_through_a_buffer_that_interleaves_and_overwr
 def test_the_parameters_are_the_moving_average_of_torchs_adam():
     layer = torch.nn.Linear(3, 2)
     twin, inputs = copy.deepcopy(layer), torch.randn(5, 3, generator=torch.Generator().manual_seed(0))
-    ours, theirs = AveragedAdam(layer.parameters(), rate=0.25), torch.optim.Adam(twin.parameters(), 0.05)
+    ours, theirs = AveragedAdam(layer.parameters(), CpuBackend(), rate=0.25), torch.optim.Adam(twin.parameters(), 0.05)
     average = twin.weight.detach().clone()
     for _ in range(8):
-        ours.queue_step(lambda: (layer(inputs) - 3).square().mean(), 0.05, 1e9)
+        ours.step(lambda: (layer(inputs) - 3).square().mean(), 0.05, 1e9)
         theirs.zero_grad()
         (twin(inputs) - 3).square().mean().backward()
         theirs.step()

@@ -54,7 +54,7 @@ def test_a_run_resumes_with_the_critics_that_it_began_with(is_old, tmp_path):
             run.train(steps)
             run.save()
             (learner,), (agent, _, _) = list_learners(run), run.learners[0]
-            assert (learner.rule.sac.curve.curvature is None) == is_old
+            assert learner.rule.sac.curve.is_bent != is_old
             assert (learner.rule.policy.critics.reward_scale > 1000) == is_old
         folder = tmp_path / names.learner_directory(0) / names.CHECKPOINTS_DIRECTORY
         assert (checkpoint.VALUE_CURVE in checkpoint.load_latest(folder, agent.flat.schema.hash).tensors) != is_old

@@ -12,10 +12,13 @@ from torch.profiler import profile
 from gala.spec import Hyperparameters, Policy
 from gala_worker.algorithms.sac import step as sac
 from gala_worker.algorithms.sac import value_curve
+from gala_worker.algorithms.sac.gradient import SacGradient
 from gala_worker.algorithms.sac.minibatch import Minibatch
 from gala_worker.backends.cpu import mlp_gradient
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
+from gala_worker.system.hardware.backend import Backend
 
 OBSERVATIONS, ACTIONS, SIZE = 5, 3, 24
 RATE = 1e-2
@@ -27,14 +30,14 @@ POLICIES = {
 }
 
 
-def make_learner(settings, **hyper):
+def make_learner(settings, backend=None, **hyper):
     """Return an untypical policy, in which no term is negligible, with its flat state and its update."""
     spaces = Box(-9, 9, (OBSERVATIONS,)), Box(-2, 7, (ACTIONS,))
     policy = make_policy(*spaces, Policy.model_validate(settings), seed=1, algorithm="GALA-SAC")
     flat = FlatState(policy, policy.gossiped_buffers())
     flat.vector.add_(0.2 * torch.randn(len(flat.vector), generator=torch.Generator().manual_seed(2)))
     policy.critics.log_temperature.data.fill_(-1.0)
-    return policy, flat, sac.SAC(policy, flat, Hyperparameters(maxGradientNorm=1000, **hyper), torch.float32)
+    return policy, flat, sac.SAC(policy, flat, Hyperparameters(maxGradientNorm=1000, **hyper), backend or CpuBackend())
 
 
 def make_batch(seed, size=SIZE, excess=1.0):
@@ -124,11 +127,12 @@ def test_gradient_steps_follow_the_formulas(name, excesses, pulls, entropy, monk
         for tensors in (policy.critics.online, policy.critics.target):
             tensors[-1].data.sub_(2)
     oracle = Oracle(policy, entropy or -1)
-    assert mlp_gradient.is_supported(policy, torch.float32) == (name != "autograd")
+    assert isinstance(update.gradient, mlp_gradient.MlpGradient) == (name != "autograd")
     for seed, size in enumerate((SIZE, SIZE, 10)):
         batch, update.pull = make_batch(seed, size, excesses[seed]), pulls[seed]
         expected = oracle.step(batch, pulls[seed])
-        assert [float(each) for each in update.step(batch, RATE)] == pytest.approx(expected, 1e-3, 1e-4)
+        update.step(batch, RATE)
+        assert [float(each) for each in update.gradient.losses] == pytest.approx(expected, 1e-3, 1e-4)
         gradient = torch.cat([each.grad.flatten() for each in oracle.policy.parameters()])
         torch.testing.assert_close(flat.gradient, gradient.float(), atol=2e-4, rtol=2e-3)
     assert (oracle.bent > SIZE) == bool(entropy)
@@ -138,22 +142,28 @@ def test_gradient_steps_follow_the_formulas(name, excesses, pulls, entropy, monk
 
 @pytest.mark.parametrize("name", ["tanh", "relu", "one layer"])
 def test_the_hand_written_gradient_equals_autograds(name):
-    policy, flat, update = make_learner(POLICIES[name])
-    update.cooling = 0.3
-    losses, expected = update.differentiate(make_batch(1)), flat.gradient.clone()
-    flat.gradient.fill_(torch.nan)
-    found = mlp_gradient.MlpGradient(policy, flat, update.curve).differentiate(make_batch(1), -1.0, None, 0.3)
-    torch.testing.assert_close(found, losses)
-    torch.testing.assert_close(flat.gradient, expected, atol=2e-5, rtol=1e-4)
+    results = []
+    for backend in (Backend(torch.device("cpu")), CpuBackend()):
+        _, flat, update = make_learner(POLICIES[name], backend)
+        update.cooling = 0.3
+        flat.gradient.fill_(torch.nan)
+        update.differentiate(make_batch(1))
+        results.append((type(update.gradient), update.gradient.losses, flat.gradient))
+    kinds, losses, gradients = zip(*results, strict=True)
+    assert kinds == (SacGradient, mlp_gradient.MlpGradient)
+    torch.testing.assert_close(*losses)
+    torch.testing.assert_close(*gradients, atol=2e-5, rtol=1e-4)
 
 
 def test_the_errors_cancel_at_the_mean_of_the_targets():
-    curve = value_curve.ValueCurve()
-    curve.follow(torch.zeros(4), 1e9)
+    curve = value_curve.ValueCurve(torch.device("cpu"))
+    curvature = curve.follow(torch.zeros(4), curve.choose_bend(1e9))
     targets = torch.tensor([1.0] * 999 + [-20_000.0])
     output = -1 - (-targets.mean()).log()
-    assert float(curve.decode(output)) == pytest.approx(-19.001)
-    assert float(curve.compute_errors(output.expand(1000), targets).mean()) == pytest.approx(0, abs=1e-5)
+    assert float(value_curve.decode(output, curvature)) == pytest.approx(-19.001)
+    assert float(value_curve.compute_errors(output.expand(1000), targets, curvature).mean()) == pytest.approx(
+        0, abs=1e-5
+    )
 
 
 def test_the_gradient_of_a_rare_penalty_is_not_clipped():
@@ -169,8 +179,7 @@ def test_a_gradient_that_is_not_finite_changes_no_parameter():
     _, flat, update = make_learner(POLICIES["tanh"])
     batch, before = make_batch(1), flat.trainable.clone()
     batch.rewards[3] = torch.inf
-    update.step(batch, RATE)
-    assert not np.isfinite(update.optimizer.finish_steps()).any()
+    assert not np.isfinite(float(update.step(batch, RATE)))
     assert torch.equal(flat.trainable, before)
     assert flat.vector.isfinite().all()
 
@@ -178,8 +187,11 @@ def test_a_gradient_that_is_not_finite_changes_no_parameter():
 def test_an_image_network_learns_at_a_lower_rate():
     spaces = Box(0, 1, (1, 10, 10)), Box(-1, 1, (ACTIONS,))
     policy = make_policy(*spaces, Policy(), seed=1, algorithm="GALA-SAC")
-    flat, inputs = FlatState(policy), torch.rand(2 * SIZE, 100, generator=torch.Generator().manual_seed(1))
-    update, before = sac.SAC(policy, flat, Hyperparameters(maxGradientNorm=1000), torch.float32), flat.tensors()
+    flat, inputs = (
+        FlatState(policy, policy.gossiped_buffers()),
+        torch.rand(2 * SIZE, 100, generator=torch.Generator().manual_seed(1)),
+    )
+    update, before = sac.SAC(policy, flat, Hyperparameters(maxGradientNorm=1000), CpuBackend()), flat.tensors()
     update.step(make_batch(1)._replace(actor_inputs=inputs, critic_inputs=inputs), RATE)
     changes = {name: float((each - before[name]).abs().max()) for name, each in flat.tensors().items()}
     for part, factor in {

@@ -47,7 +47,7 @@ class ValueCurve:
         return Bend(1 - 1 / excess, 1.0 if is_new else KNEE_RATE) if self.is_bent else None
 
     def follow(self, outputs: Tensor, bend: Bend | None) -> Tensor | None:
-        """Move the knee for the critics' `outputs` on a minibatch. Return the curvature 1 / K [], or None if it is 0."""
+        """Move the knee for the critics' `outputs` on a minibatch. Return the curvature 1 / K [], or None for 0."""
         if bend is None:
             return None
         knee = (KNEE_FACTOR * outputs.abs().median().nan_to_num()).clamp(MIN_KNEE, MAX_KNEE)
