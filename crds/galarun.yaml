@@ -1389,7 +1389,7 @@ spec:
                 maxItems: 16
               precision:
                 description: Number format of the network's arithmetic; auto = the fastest that the hardware supports well.
-                  On a GPU, float32 means TF32 (10 mantissa bits) in convolutions and matrix products, where the GPU has it.
+                  On a GPU, float32 means TF32 (10 mantissa bits) in convolutions, as in torch by default.
                 type: string
                 default: auto
                 enum:
@@ -1397,7 +1397,7 @@ spec:
                 - float32
                 - bfloat16
               worker:
-                description: The pods that the learners run in. `gala run` reads only `gpus` and `cpuRoles`.
+                description: The pods that the learners run in. `gala run` reads only `gpus`, `cudaGraphs` and `cpuRoles`.
                 type: object
                 default:
                   imagePullPolicy: IfNotPresent
@@ -1443,6 +1443,11 @@ spec:
                     default: 1
                     minimum: 0
                     maximum: 16
+                  cudaGraphs:
+                    description: Whether a GPU replays acting and gradient steps as CUDA graphs. true also captures a custom
+                      network, whose Python then no longer runs, and puts even a small network on the GPU. Unset = the built-in
+                      networks.
+                    type: boolean
                   gpuResourceName:
                     description: The resource that `gpus` counts, such as nvidia.com/mig-1g.10gb or nvidia.com/gpu.shared.
                       Unset = nvidia.com/gpu.
