@@ -233,6 +233,8 @@ class _Unpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
         found = super().find_class(module, name)
         known, shared, suffix = self._known, self._shared, self._suffix  # a cycle through the memo is never collected
+        if (module, name) == ("torch.storage", "_load_from_bytes"):
+            return functools.partial(_load_storage, found)
         if module.startswith("cloudpickle") and name == "_make_function":
             return lambda code, *rest: found(code.replace(co_filename=_source_files.get(code, code.co_filename)), *rest)
         if module.startswith("cloudpickle") and name == "_class_setstate":
@@ -256,6 +258,14 @@ class _Unpickler(pickle.Unpickler):
             return made
 
         return make_class
+
+
+def _load_storage(load: Callable[[bytes], object], content: bytes) -> object:
+    """Load a tensor's memory. That of a GPU goes to the CPU if there is none."""
+    torch = sys.modules["torch"]
+    if b"cuda" not in content[:1024] or torch.cuda.is_available():  # asking would make later forks lose the GPU
+        return load(content)
+    return torch.load(io.BytesIO(content), map_location="cpu", weights_only=False)
 
 
 def _read(file: Path) -> bytes:
