@@ -23,3 +23,4 @@ def test_only_an_environment_on_the_gpu_is_reported(name, device, tmp_path):
         harness.run(lambda *_: harness.worker.stop(), hold=1)
     kinds = [event.get(EVENT_KIND) for event in harness.events()]
     assert (Kind.ENVIRONMENT_ON_GPU in kinds) == (device == "cuda")
+    assert (Kind.GPU_NOT_NEEDED in kinds) == (device == "cpu")

@@ -69,6 +69,7 @@ class Kind(enum.StrEnum):
     CALLS_AFTER_RESTART = "CallsAfterRestart"
     SHARED_SERVER = "SimulatorsShareServer"
     ENVIRONMENT_ON_GPU = "EnvironmentOnGPU"
+    GPU_NOT_NEEDED = "GPUNotNeeded"
     BREAKPOINT_SKIPPED = "BreakpointSkipped"
     SHARED_PROCESS = "SimulatorsShareProcess"
 

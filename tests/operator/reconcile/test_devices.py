@@ -51,6 +51,13 @@ def test_nothing_is_claimed_for_images_that_report_no_device_or_runs_without_gpu
     assert (run.entry(0)["device"], run.condition("GPUsInUse")) == ("cpu", {})
 
 
+def test_nothing_is_claimed_for_learners_that_need_no_gpu(scene):
+    run = scene(worker={"gpus": 1}).start()
+    run.answer(0, device="cpu")
+    run.step()
+    assert (run.entry(0)["device"], run.condition("GPUsInUse")) == ("cpu", {})
+
+
 def test_a_role_that_is_meant_for_the_cpu_has_no_unused_gpu(scene):
     run = scene(algorithm="IMPALA", worker={"gpus": 1, "cpuRoles": ["actor"]}).start()
     run.answer(0, device="cuda:0")

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
+import yaml
 
 from gala.formats import worker_status
 from gpu_process import HAS_REAL_GPU, FakeGpuWorkers
@@ -48,7 +50,8 @@ RUNS = {
 
 
 def document(**fields):
-    return lasting("gpu", **({"learners": 1, "totalSteps": 400, "worker": {"gpus": 1}} | fields))
+    worker = {"gpus": 1} | ({} if "trainer" in fields else {"cudaGraphs": True})  # or a small MLP stays on the CPU
+    return lasting("gpu", **({"learners": 1, "totalSteps": 400, "worker": worker} | fields))
 
 
 def assert_finished_on_cuda(run):
@@ -81,6 +84,19 @@ def test_a_run_trains_on_the_gpu(live_run, tmp_path, monkeypatch, name):
         operations = {operation for rank in (*ranks, "final") for operation in fake.trace(rank)}
         assert any(operation.endswith("_backward") for operation in operations), operations
         assert "fork" not in operations
+
+
+def test_the_pong_example_trains_through_graphs(live_run, tmp_path):
+    example = yaml.safe_load((REPOSITORY / "examples/cluster/pong.yaml").read_text())
+    example["spec"] |= {"learners": 2, "totalSteps": 320, "evaluation": {"episodes": 1, "everySteps": 0}}
+    example["spec"]["gossip"] = {"maxStaleness": 1, "peerTimeoutSeconds": 120}  # so that both train
+    example["spec"]["environment"] |= {"simulators": 4, "kwargs": {"max_num_frames_per_episode": 400}}
+    fake = None if HAS_REAL_GPU else FakeGpuWorkers(tmp_path)
+    run = live_run(example, env=fake and fake.env)
+    for rank in assert_finished_on_cuda(run):
+        modes = re.findall(r" mode: (.*)", (run.directory / f"learner-{rank}/log.txt").read_text())
+        assert modes[-1].endswith("GPU with CUDA graphs")
+        assert not fake or "graph" in fake.trace(rank)
 
 
 def test_a2c_reconnects_after_a_rank_dies_while_nccl_connects(live_run, tmp_path):

@@ -36,7 +36,7 @@ def wait(what, condition):
 def test_learners_share_a_gpu_and_only_the_affected_ones_restart(tmp_path):
     fake = None if HAS_REAL_GPU else FakeGpuWorkers(tmp_path)
     env = {"PYTHONPATH": f"{tmp_path}:{ENVIRONMENTS}", names.ENV_HOLD: "3600"}
-    document = build_run(LEARNERS, PER_POD)
+    document = build_run(LEARNERS, PER_POD, cudaGraphs=True)
     with LocalPods(tmp_path / "pole", env=env) as pods:
 
         def change(**spec):

@@ -20,7 +20,7 @@ from gala_worker.environments import make_simulators
 from gala_worker.gossip.peer import GossipPeer
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
-from gala_worker.system.hardware.device import choose_device, configure_torch, current_selection
+from gala_worker.system.hardware.device import choose_device, configure_torch, current_selection, settle_device
 from gala_worker.training.agent import Agent
 from gpu_process import on_gpu
 
@@ -99,7 +99,7 @@ def test_parameters_on_a_gpu_are_offered_and_mixed() -> None:
 
 @on_gpu
 def test_a_usable_gpu_is_chosen_without_a_problem() -> None:
-    assert str(choose_device(0, 1)) == "cuda:0"
+    assert str(settle_device(choose_device(0, 1))) == "cuda:0"
     assert current_selection().gpu_problem == ""
 
 
@@ -146,7 +146,7 @@ def test_async_simulators_are_not_forked_from_a_process_that_uses_cuda(
     tmp_path: Path, registered_by: str, for_evaluation: bool
 ) -> None:
     """Each simulator's reward is the pid of its parent."""
-    configure_torch(choose_device(0, 1))
+    configure_torch(settle_device(choose_device(0, 1)))
     if registered_by == "module":
         (tmp_path / "custom_environments.py").write_text(CUSTOM_MODULE)
         os.chdir(tmp_path)

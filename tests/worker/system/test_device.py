@@ -9,10 +9,11 @@ from types import SimpleNamespace
 import pytest
 import torch
 
+from gala.errors import UsageError
 from gala.formats import worker_status
 from gala_worker.observability.telemetry import Telemetry
 from gala_worker.system.hardware import device
-from gala_worker.system.hardware.device import choose_compute_type, choose_device, choose_threads
+from gala_worker.system.hardware.device import choose_compute_type, choose_device, choose_threads, settle_device
 
 
 @pytest.fixture(autouse=True)
@@ -62,7 +63,7 @@ def install_gpus(monkeypatch: pytest.MonkeyPatch, count: int, kernel_error: str 
         ("13.0", (13000, 803), None, "CUDA error 803", "nvidia-smi"),
     ],
 )
-def test_a_learner_without_its_requested_gpu_uses_the_cpu_and_reports_cause_and_remedy(
+def test_a_learner_without_its_requested_gpu_gives_cause_and_remedy_and_only_a_pod_fails(
     monkeypatch, caplog, build, driver, visible, cause, remedy
 ) -> None:
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
@@ -72,13 +73,15 @@ def test_a_learner_without_its_requested_gpu_uses_the_cpu_and_reports_cause_and_
         monkeypatch.delenv(variable, raising=False)
     if visible is not None:
         monkeypatch.setenv("CUDA_VISIBLE_DEVICES", visible)
+    with pytest.raises(UsageError, match="the pod cannot use its GPU") as refusal:
+        settle_device(choose_device(3, 1, is_reserved=True))
     with caplog.at_level(logging.WARNING):
-        assert choose_device(3, 1, is_reserved=True) == torch.device("cpu")
+        assert settle_device(choose_device(3, 1), is_asked_for=True) == torch.device("cpu")
     used, problem = reported()
     assert used == "cpu"
     assert cause in problem
     assert remedy in problem
-    assert "worker.gpus is 1" in caplog.text
+    assert problem in str(refusal.value)
     assert problem in caplog.text
 
 
@@ -93,7 +96,7 @@ def test_the_default_gives_no_warning_on_a_machine_without_a_gpu(
     monkeypatch.setattr(device, "_DRIVER_DEVICE", tmp_path if has_device_file else tmp_path / "absent")
     install_driver(monkeypatch, driver)
     with caplog.at_level(logging.INFO):
-        assert choose_device(0, gpus) == torch.device("cpu")
+        assert settle_device(choose_device(0, gpus)) == torch.device("cpu")
     assert ("worker.gpus" in caplog.text) == warns
     assert reported()[1]
 
@@ -103,7 +106,7 @@ def test_a_gpu_generation_that_the_build_lacks_is_reported(monkeypatch: pytest.M
     monkeypatch.setattr(torch.cuda, "get_device_capability", lambda device: (7, 0))
     monkeypatch.setattr(torch.cuda, "get_device_name", lambda device: "Tesla V100")
     monkeypatch.setattr(torch.cuda, "get_arch_list", lambda: ["sm_75", "sm_80"])
-    assert choose_device(0, 1) == torch.device("cpu")
+    assert settle_device(choose_device(0, 1)) == torch.device("cpu")
     used, problem = reported()
     assert used == "cpu"
     assert all(part in problem for part in ("Tesla V100 (sm_70)", "sm_75, sm_80", "another CUDA version"))
@@ -112,12 +115,12 @@ def test_a_gpu_generation_that_the_build_lacks_is_reported(monkeypatch: pytest.M
 def test_a_full_gpu_is_an_error_and_no_reason_to_train_on_the_cpu(monkeypatch: pytest.MonkeyPatch) -> None:
     install_gpus(monkeypatch, 1, "CUDA error: out of memory")
     with pytest.raises(RuntimeError, match="out of memory"):
-        choose_device(0, 1)
+        settle_device(choose_device(0, 1))
 
 
 def test_a_learner_that_requests_no_gpu_uses_the_cpu_without_a_warning(caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.WARNING):
-        assert choose_device(0, 0) == torch.device("cpu")
+        assert settle_device(choose_device(0, 0)) == torch.device("cpu")
     assert not caplog.text
     assert reported() == ("cpu", "")
 
@@ -128,6 +131,16 @@ def test_learners_that_see_two_gpus_share_them_by_rank(monkeypatch: pytest.Monke
     assert reported() == ("cuda:1", "")
     monkeypatch.setenv("GALA_GPU_INDEX", "0")  # from a supervisor that has put the rank's GPU first
     assert choose_device(1, 1).index == 0
+
+
+@pytest.mark.parametrize(("index", "expected"), [(0, []), (1, [1])])
+def test_the_current_gpu_is_set_for_the_simulators_unless_it_is_right_already(monkeypatch, index, expected) -> None:
+    calls = []
+    monkeypatch.setattr(device, "_disable_triton_overrides", lambda: None)
+    monkeypatch.setattr(torch.cuda, "is_initialized", lambda: False)
+    monkeypatch.setattr(torch.cuda, "set_device", lambda chosen: calls.append(chosen.index))
+    device.configure_torch(torch.device("cuda", index))
+    assert calls == expected
 
 
 TRITON_OVERRIDE = """
@@ -142,7 +155,6 @@ if not triton_utils.runtime_available():  # register the override, as importing 
     triton_utils._version_is_sufficient.cache_clear()
     triton_impl.register_to_dispatch()
     registry._register_all_overrides()
-torch.cuda.set_device = lambda device: None
 is_overridden = lambda: "_native/registry.py" in torch._C._dispatch_dump("aten::bmm")
 print(is_overridden())
 configure_torch(torch.device("cuda"))

@@ -14,7 +14,7 @@ from gala_worker.backends.cuda.backend import CudaBackend
 from gala_worker.model import PolicyNetwork
 from gala_worker.model.flat import UserModule
 from gala_worker.system.hardware.backend import Backend
-from gala_worker.system.hardware.device import choose_compute_type
+from gala_worker.system.hardware.device import choose_compute_type, settle_device
 
 MAX_NUMPY_WORK: Final = 3_000_000
 """NumPy is faster than a GPU while parameters x simulators x epochs is at most this."""
@@ -38,9 +38,12 @@ def needs_gpu(spec: RunSpec, policy: PolicyNetwork, *, num_rows: int, simulates_
 def choose_backend(
     spec: RunSpec, policy: PolicyNetwork, device: torch.device, *, num_rows: int, simulates_on_gpu: bool
 ) -> Backend:
-    """Return the backend for a `policy` that is still on the CPU. `device` is the one that the learner may use."""
-    if not needs_gpu(spec, policy, num_rows=num_rows, simulates_on_gpu=simulates_on_gpu):
-        device = torch.device("cpu")
+    """Return the backend for a `policy` that is still on the CPU. `device` is the one that the learner may use.
+
+    Raises: UsageError as `settle_device`.
+    """
+    is_needed = needs_gpu(spec, policy, num_rows=num_rows, simulates_on_gpu=simulates_on_gpu)
+    device = settle_device(device, needs_gpu=is_needed, is_asked_for=bool(spec.worker.cuda_graphs))
     compute_type = choose_compute_type(spec.precision, device, convolutional=policy.is_convolutional)
     if device.type == "cpu":
         return CpuBackend(compute_type)

@@ -39,7 +39,7 @@ from gala_worker.evaluation.scheduling.episode_list import EpisodeLayout, PlayRe
 from gala_worker.evaluation.scheduling.scheduler import EvaluationContext, Scheduler
 from gala_worker.evaluation.scheduling.slots import LocalSlot, is_batched, make_remote_slots
 from gala_worker.model.flat import FlatState, Schema
-from gala_worker.system.hardware.device import choose_device, configure_torch
+from gala_worker.system.hardware.device import choose_device, configure_torch, settle_device
 from gala_worker.trainer import FIELD, Task, iter_floats, make_trainer
 
 CPU: Final = torch.device("cpu")
@@ -272,16 +272,16 @@ def make_standalone_evaluator(
     Raises:
         SimulatorError: environment or trainer cannot be made.
     """
-    torch.set_flush_denormal(True)
     if spec.trainer is None:
         # A batch of ten observations gains nothing from more threads. On a busy machine they wait for each other at
         # every layer (measured: 40 ms instead of 1 ms).
         torch.set_num_threads(1)
     # Policies are evaluated on the CPU. Using CUDA would cost GPU memory and make it unsafe to fork their simulators,
     # so it is left alone if the learner has GPU 0, which is the current device anyway.
-    device = device or (CPU if spec.trainer is None else choose_device(0, spec.worker.gpus))
+    device = device or (CPU if spec.trainer is None else settle_device(choose_device(0, spec.worker.gpus)))
     if device.type == "cuda" and (spec.trainer is not None or device.index):
         configure_torch(device)
+    torch.set_flush_denormal(False)  # only training gains from it
     return make_evaluator(spec, episodes, device=device, endless_steps=endless_steps, context=context)
 
 

@@ -27,6 +27,7 @@ from torch import Tensor
 from gala.errors import CheckpointError, SimulatorError, SupersededError
 from gala.formats import notices, worker_status
 from gala.formats.notices import Kind
+from gala.placement import pods
 from gala.plan import RunPlan
 from gala.processes.restarts import EARLY, EARLY_RESTARTS, REFUSAL
 from gala.spec.checks.advice import describe_defaults_on_images, list_training_advice
@@ -45,6 +46,7 @@ from gala_worker.plan_file import PlanFile
 from gala_worker.rollout import Hooks, RolloutInterrupted, Stepper
 from gala_worker.storage.learner import LearnerStorage
 from gala_worker.system.config import WorkerConfig
+from gala_worker.system.hardware.device import call_with_denormals
 from gala_worker.system.lifecycle import stop_signals
 from gala_worker.system.lifecycle.stop_flag import StopFlag
 from gala_worker.system.lifecycle.succession import exit_superseded
@@ -262,7 +264,7 @@ class Learner:
             on_observations=begin_record(self._plan, description, self.monitor.metrics, self._counters),
             between_steps=self._between_steps,
             while_waiting=self._while_waiting,
-            call_step=self._calls.call,
+            call_step=partial(self._calls.call, call_with_denormals),
             after_rollout=self._after_rollout,
             training_rewards=self._callbacks.compute_rewards if self._callbacks.changes_rewards else None,
         )
@@ -349,6 +351,13 @@ class Learner:
                     f"{spec.environment.id} computes on the GPU, so the final evaluation gets one too; "
                     "spec.evaluation.gpu overrides this",
                     Kind.ENVIRONMENT_ON_GPU,
+                )
+            holds_gpu = self._is_in_cluster and pods.uses_gpu(spec, self._me.rank)
+            if holds_gpu and self._stepper and not (agent.uses_gpu or spec.evaluation.gpu):
+                notify(
+                    "the pods need no GPU, because this small network is faster on the CPU; set spec.worker.gpus to 0 "
+                    "to free theirs, unless the simulators use it without torch or JAX",
+                    Kind.GPU_NOT_NEEDED,
                 )
         of_launcher = os.environ.get(notices.VARIABLE, "").splitlines()
         for notice in list_training_advice(spec) if self._is_in_cluster else of_launcher:

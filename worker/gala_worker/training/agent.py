@@ -134,13 +134,13 @@ class Agent:
             may_widen: likewise `WIDE`, for a wide range of actions; and refuse a doubtful one.
         Raises:
             SimulatorError: the simulators or the policy cannot be created.
-            UsageError: they cannot fit into the memory, or a replay buffer onto the disk.
+            UsageError: they cannot fit into the memory, or a replay buffer onto the disk; or as `choose_backend`.
         """
         self._me, self._device = me, device
         environment = plan.spec.environment
         memory = MemoryCheck(plan, me.rank, device)
         sources = SourceHashes(plan.spec) if ALGORITHMS[plan.spec.algorithm].replays else None
-        allocated = self._measure_gpu_memory()
+        self._allocated = self._measure_gpu_memory()
         self._simulators = _make_training_simulators(
             plan.spec.with_conventions(UNWRAPPED) if may_unwrap else plan.spec, me, threads, watch, device
         )
@@ -158,7 +158,8 @@ class Agent:
         if "reward" in bypassed:  # the user may have left the normalisation to the wrapper
             hyperparameters = self._spec.hyperparameters.model_copy(update={"normalize_rewards": True})
             self._spec = self._spec.model_copy(update={"hyperparameters": hyperparameters})
-        self._simulators_have_gpu_memory = self._measure_gpu_memory() > allocated
+        self._simulators_have_gpu_memory = self._measure_gpu_memory() > self._allocated
+        is_batched = getattr(self._simulators, "is_batched", False)
         spaces = self._simulators.observation_space, self._simulators.action_space
         fresh = self._fresh = FreshPolicy(Blueprint(self._spec, *spaces, plan.seed, Path.cwd()))
         first = plan.ranks[-plan.num_acting]
@@ -176,14 +177,14 @@ class Agent:
                 memory.add_rollout(policy.encoders.space, self._simulators.num_simulators)
             if ALGORITHMS[plan.spec.algorithm].replays:
                 memory.add_buffer(spaces[1], run_dir)
-            memory.add_network(policy)
             self.backend = choose_backend(
                 self._spec,
                 policy,
                 device,
                 num_rows=self._simulators.num_simulators,
-                simulates_on_gpu=self.simulates_on_gpu,
+                simulates_on_gpu=is_batched and self.simulates_on_gpu,  # single ones answer through the host
             )
+            memory.add_network(policy, self.backend.device)
             policy.to(self.backend.device)
             self.flat = FlatState(policy, policy.gossiped_buffers())
         except BaseException:
@@ -204,7 +205,7 @@ class Agent:
             takes_index=not is_atari(environment.id) and bool(list_indices(environment)),
             rows=self._simulators.num_simulators,
         )
-        is_scene = getattr(self._simulators, "is_batched", False) and not has_independent_instances(environment)
+        is_scene = is_batched and not has_independent_instances(environment)
         self.findings = Findings(
             self.network.name, isinstance(policy, SquashedActor) or policy.log_std is not None, is_scene
         )
@@ -237,6 +238,11 @@ class Agent:
         jax = sys.modules.get("jax")
         has_tensors = self._simulators_have_gpu_memory or self._simulators.returns_gpu_tensors
         return has_tensors or (jax is not None and jax.default_backend() == "gpu")
+
+    @property
+    def uses_gpu(self) -> bool:
+        """Whether the learner, its callbacks or its simulators are known to use the GPU. Read it after `begin`."""
+        return self.flat.vector.is_cuda or self.simulates_on_gpu or self._measure_gpu_memory() > self._allocated
 
     def _measure_gpu_memory(self) -> int:
         return torch.cuda.memory_allocated(self._device) if self._device.type == "cuda" else 0

@@ -12,6 +12,7 @@ from gala.spec.mode import ModeFacts
 from gala_worker.algorithms.base import Algorithm, Setup
 from gala_worker.algorithms.custom import CustomLearner
 from gala_worker.rollout import Hooks
+from gala_worker.system.hardware.device import settle_device
 from gala_worker.trainer import Task, make_trainer, seed_rngs
 
 LARGE_MODEL_PARAMETERS: Final = 1_000_000
@@ -27,9 +28,9 @@ class CustomAgent:
     """The trainer chooses its precision."""
 
     def __init__(self, plan: RunPlan, me: LearnerPlan, *, device: torch.device, threads: int) -> None:
-        """Construct the trainer. Raises `SimulatorError` if that fails."""
+        """Construct the trainer. Raises `SimulatorError` if that fails, and UsageError as `settle_device`."""
         self._me = me
-        task = Task(rank=me.rank, device=device, environment=plan.spec.environment)
+        task = Task(rank=me.rank, device=settle_device(device), environment=plan.spec.environment)
         self._trainer, self.flat = make_trainer(plan.spec, task)
         is_convolutional = any(len(shape) > 2 for shape in self.flat.schema.shapes)
         is_large = is_convolutional or len(self.flat.trainable) >= LARGE_MODEL_PARAMETERS

@@ -193,7 +193,7 @@ def _set_gpus_in_use(
         count = f" ({len(unused)} of {len(learners)} learners are affected)" if len(unused) > 1 else ""
         message = f"{first.name} does not use the GPU that it requested{count}: {devices[first.rank].problem}"
         table.set("GPUsInUse", False, GPU_UNUSED, message)
-    elif not ctx.spec.worker.gpus:
+    elif not ctx.spec.worker.gpus or {device.name for device in devices.values()} - {None} == {"cpu"}:  # none is needed
         table.remove("GPUsInUse")
     elif any(device.name for device in devices.values()):
         table.set("GPUsInUse", True, "InUse", "No learner reports an unused GPU.")

@@ -85,8 +85,9 @@ def test_a_built_network_is_compared_with_the_gpu_and_only_its_trainable_part_co
     check = memory_check.MemoryCheck(plan(a_run(policy={"network": "own:Net"})), 0, torch.device("cuda"))
     network = torch.nn.Linear(500, 500)
     with pytest.raises(UsageError, match=r"spec\.policy\.network: .*3\.0 MB.*the GPU has 1\.0 MB"):
-        check.add_network(network)
-    check.add_network(network.requires_grad_(False))
+        check.add_network(network, torch.device("cuda"))
+    check.add_network(network.requires_grad_(False), torch.device("cuda"))
+    check.add_network(network.requires_grad_(True), CPU)  # a learner that turns out to need no GPU
 
 
 @pytest.mark.processes

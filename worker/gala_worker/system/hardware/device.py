@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import logging
 import os
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -12,8 +13,11 @@ from typing import Final
 import torch
 
 from gala import names
+from gala.errors import UsageError
+from gala.processes.restarts import REFUSAL
 from gala.spec.pod.worker import WorkerSettings
 from gala_worker.system.hardware import processor
+from gala_worker.system.notices import notify
 
 log = logging.getLogger(__name__)
 
@@ -29,47 +33,69 @@ _CUDA_ERROR_NO_DEVICE: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class DeviceSelection:
-    """The outcome of `choose_device`."""
+    """The outcome of `choose_device`, and then of `settle_device`."""
 
     device: torch.device = _CPU
     gpu_problem: str = ""
-    """The reason why a requested GPU is unused, with a remedy; empty if it is used or none was requested."""
+    """The reason why a requested GPU cannot be used, with a remedy; empty if it can, or none is needed."""
+    gpus: int = 0
+    is_reserved: bool = False
 
 
 _selection = DeviceSelection()
 
 
 def current_selection() -> DeviceSelection:
-    """Return the outcome of this process's last `choose_device`, or the CPU before the first."""
+    """Return this process's last selection, or the CPU before the first."""
     return _selection
 
 
 def choose_device(rank: int, gpus: int, *, is_reserved: bool = False) -> torch.device:
-    """Return a GPU if the run requests one and torch can use it, else the CPU.
+    """Return a GPU if the run requests one and torch sees one, else the CPU. It creates no CUDA context.
 
     Learners that see several GPUs spread over them by rank, unless their supervisor has chosen one;
-    learners that see one share it. An unused GPU gives a warning, except with the default `gpus` on a machine that has
-    none. `is_reserved` says that a cluster has given this pod one.
+    learners that see one share it. `is_reserved` says that a cluster has given this pod one.
     """
     global _selection  # a process has one device, as it has one current CUDA device
-    _selection = _select_gpu(rank) if gpus > 0 else DeviceSelection()
-    if _selection.gpu_problem and (is_reserved or gpus != WorkerSettings().gpus or _has_nvidia_driver()):
-        log.warning("worker.gpus is %d, but computing on the CPU: %s", gpus, _selection.gpu_problem)
+    device, problem = _CPU, ""
+    if gpus and torch.cuda.is_available():
+        device = torch.device("cuda", int(os.environ.get(names.ENV_GPU_INDEX, rank)) % torch.cuda.device_count())
+    elif gpus:
+        problem = _diagnose_missing_cuda()
+    _selection = DeviceSelection(device, problem, gpus, is_reserved)
+    return device
+
+
+def settle_device(offered: torch.device, *, needs_gpu: bool = True, is_asked_for: bool = False) -> torch.device:
+    """Return the device to compute on: the one that `choose_device` has `offered` if it is needed and works.
+
+    A needed GPU that cannot be used gives a notice, unless the machine has none and it is only requested by default.
+
+    Raises: UsageError in its place, if the GPU is reserved.
+    """
+    global _selection
+    requested, problem = _selection, ""
+    if needs_gpu:
+        problem = _try_kernel(offered) if offered.type == "cuda" else requested.gpu_problem
+    _selection = DeviceSelection(offered if needs_gpu and not problem else _CPU, problem)
+    if problem and requested.is_reserved:
+        raise UsageError(
+            f"spec.worker.gpus: the pod cannot use its GPU: {problem}; or set spec.worker.gpus to 0{REFUSAL}"
+        )
+    if problem and (is_asked_for or requested.gpus > WorkerSettings().gpus or _has_nvidia_driver()):
+        notify(f"spec.worker.gpus: computing on the CPU: {problem}; or set spec.worker.gpus to 0", source=__name__)
     return _selection.device
 
 
-def _select_gpu(rank: int) -> DeviceSelection:
-    if not torch.cuda.is_available():
-        return DeviceSelection(gpu_problem=_diagnose_missing_cuda())
-    device = torch.device("cuda", int(os.environ.get(names.ENV_GPU_INDEX, rank)) % torch.cuda.device_count())
+def _try_kernel(device: torch.device) -> str:
+    """Return a problem if the build has no code for this GPU, which only a kernel launch shows."""
     try:
-        # `is_available` is true even for a GPU that the build has no code for. Only a kernel launch shows that.
         torch.ones(1, device=device).item()
     except RuntimeError as error:
         if "no kernel image" not in str(error):
             raise  # a busy or full GPU may recover, so a restart is better than training on the CPU
-        return DeviceSelection(gpu_problem=_describe_unsupported_gpu(device))
-    return DeviceSelection(device)
+        return _describe_unsupported_gpu(device)
+    return ""
 
 
 def _has_nvidia_driver() -> bool:
@@ -83,14 +109,13 @@ def _has_nvidia_driver() -> bool:
 def _diagnose_missing_cuda() -> str:
     """Return the reason why torch finds no CUDA device, with a remedy."""
     if torch.version.cuda is None:
-        return f"torch {torch.__version__} is built without CUDA; use a CUDA build of torch, or set worker.gpus to 0"
+        return f"torch {torch.__version__} is built without CUDA; use a CUDA build of torch"
     try:
         driver = ctypes.CDLL(_DRIVER_LIBRARY)
     except OSError:
         return (
             f"the NVIDIA driver library {_DRIVER_LIBRARY} cannot be loaded; install the driver and put it on "
-            "LD_LIBRARY_PATH (a pod may need worker.podTemplate.spec.runtimeClassName: nvidia), or set "
-            "worker.gpus to 0"
+            "LD_LIBRARY_PATH (a pod may need worker.podTemplate.spec.runtimeClassName: nvidia)"
         )
     version = ctypes.c_int()  # 1000 * major + 10 * minor
     driver.cuDriverGetVersion(ctypes.pointer(version))
@@ -98,7 +123,8 @@ def _diagnose_missing_cuda() -> str:
     if 0 < major < int(torch.version.cuda.partition(".")[0]):
         return (
             f"the NVIDIA driver is too old: it supports CUDA {major}.{minor}, and torch is built for CUDA "
-            f"{torch.version.cuda}; upgrade the driver, or use a build of torch for CUDA {major}"
+            f"{torch.version.cuda}; upgrade the driver (on GKE: gpu-driver-version=latest), or use a build of torch "
+            f"for CUDA {major}"
         )
     code = driver.cuInit(0)
     if code not in (0, _CUDA_ERROR_NO_DEVICE):
@@ -124,8 +150,22 @@ def configure_torch(device: torch.device) -> None:
     torch.set_flush_denormal(True)
     _keep_freed_memory()
     if device.type == "cuda":
-        torch.cuda.set_device(device)
         _disable_triton_overrides()
+        # It creates a context, and GPU 0 is current without it.
+        if device.index or torch.cuda.is_initialized():  # type: ignore[no-untyped-call]
+            torch.cuda.set_device(device)
+
+
+def call_with_denormals[Result](function: Callable[..., Result], *arguments: object) -> Result:
+    """Call a user's simulator with the arithmetic that it would have without `configure_torch`."""
+    torch.set_flush_denormal(False)
+    try:
+        return function(*arguments)
+    finally:
+        torch.set_flush_denormal(True)
+
+
+os.register_at_fork(after_in_child=lambda: torch.set_flush_denormal(False))  # likewise for the simulators' processes
 
 
 def _disable_triton_overrides() -> None:

@@ -82,8 +82,9 @@ class MemoryCheck:
         self._buffers.append(memory.Need(here * steps * size, "spec.experience", subject, remedy))
         _warn(*self._check())
 
-    def add_network(self, network: torch.nn.Module) -> None:
-        """Check the built network, and log a warning if the learner may not fit."""
+    def add_network(self, network: torch.nn.Module, device: torch.device) -> None:
+        """Check the built network on the device that it will use, and log a warning if the learner may not fit."""
+        self._device = device
         trainable = sum(each.numel() for each in network.parameters() if each.requires_grad)
         self._sizes = replace(self._sizes, parameters=trainable)
         _warn(*self._check())
