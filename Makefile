@@ -108,8 +108,9 @@ test-local: $(VENV)/installed-integrations ## run all tests that need no Kuberne
 paper: $(VENV)/installed-run ## repeat the paper's figures at full size, on GPUs; PAPER_OPTIONS=--cluster uses a cluster
 	$(foreach name,$(PAPER),$(BIN)/gala experiment benchmarks/paper/$(name).yaml $(PAPER_OPTIONS) &&) true
 
-test-gpu: $(VENV)/installed-run ## train short rings on this machine's GPU, and print a block for a bug report
+test-gpu: $(VENV)/installed-run ## train short rings on this machine's GPU, and print a block for a bug report; after install-dev, run the GPU tests too
 	$(BIN)/python -m gala_worker.gpu_check
+	$(if $(wildcard $(BIN)/pytest),$(BIN)/pytest -m gpu)
 
 check: $(VENV)/installed-dev ## formatting, lint, types, layering
 	$(BIN)/ruff format --check .

@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -64,11 +65,11 @@ def run_check(folder, monkeypatch, fault="", case="ppo-images"):
 @pytest.mark.gpu
 @pytest.mark.processes
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("case", ["ppo-images", "ppo-encoder", "mb"])
+@pytest.mark.parametrize("case", ["ppo-images", "ppo-encoder", "ppo-batched", "mb"])
 def test_the_check_passes_on_the_stand_in(tmp_path, monkeypatch, case):
     done, results, _ = run_check(tmp_path, monkeypatch, SHORT_MB, case=case)
     assert not [line for line in done.stdout.splitlines() if "FAILED" in line]
-    assert results == dict.fromkeys(("device", "gossip", "learning", "agreement", "resume", "steps/s"), "ok")
+    assert results == dict.fromkeys(("device", "mode", "gossip", "learning", "agreement", "resume", "steps/s"), "ok")
     assert (done.returncode, done.stdout.splitlines()[-2:]) == (0, ["PASSED", "```"])
     assert "Fake GPU" in done.stdout
     assert f"torch {torch.__version__.partition('+')[0]}" in done.stdout
@@ -121,6 +122,14 @@ def test_each_check_of_the_records_can_fail():
         assert not checks.check_gossip(make_run(**fault)).passed
     assert not checks.check_learning(CASES["ppo-images"], make_run(skipped=1)).passed
     assert not checks.check_devices(make_run(events=({"event": "seeded", "device": "cpu"},))).passed
+
+
+@pytest.mark.parametrize(("last", "passes"), [("GPU with CUDA graphs", True), ("GPU, partly eager (acting)", False)])
+def test_the_last_mode_line_of_each_learner_must_have_graphs(tmp_path, last, passes):
+    for rank, mode in enumerate(["GPU with CUDA graphs", last]):
+        (tmp_path / f"learner-{rank}").mkdir()
+        (tmp_path / f"learner-{rank}/log.txt").write_text(f"I mode: a; GPU with CUDA graphs\nI mode: a; {mode}\n")
+    assert checks.check_mode(replace(make_run(), directory=tmp_path)).passed == passes
 
 
 def test_only_a_critic_that_foresees_rewards_explains_the_returns():

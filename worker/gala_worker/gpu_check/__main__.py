@@ -23,7 +23,7 @@ from gala.support.plural import format_plural
 from gala_worker.finalize import package_versions
 from gala_worker.gpu_check.cases import CASES
 from gala_worker.gpu_check.checks import Finding, check_case
-from gala_worker.system.hardware.device import choose_device, configure_torch, current_selection
+from gala_worker.system.hardware.device import choose_device, configure_torch, current_selection, settle_device
 
 LOG_LINES: Final = 15
 
@@ -47,7 +47,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _run(cases: list[str]) -> str:
     """Show the findings, and return what has failed, or ""."""
-    device = choose_device(0, 1)
+    device = settle_device(choose_device(0, 1))
     if device.type != "cuda":
         return f"no usable GPU: {current_selection().gpu_problem}"
     configure_torch(device)

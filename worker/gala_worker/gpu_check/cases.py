@@ -18,6 +18,8 @@ class Case:
     """The final model's least return with sampled actions; None if only the critic has time to learn."""
     shares_memory: bool = True
     """False sends the messages through gRPC, as between pods."""
+    cuda_graphs: bool | None = None
+    """`spec.worker.cudaGraphs` on the GPU."""
 
 
 _LAMP_SETTINGS: Final = {
@@ -59,6 +61,7 @@ CASES: Final = {
         },
         steps=20_000,
         min_return=60,  # random actions score 22
+        cuda_graphs=True,  # or so small a network would stay on the CPU
     ),
     "ppo-images": Case(
         fields={
@@ -97,6 +100,16 @@ CASES: Final = {
             "hyperparameters": _LAMP_SETTINGS | {"learningRate": 3e-3},
         },
         steps=4_000,
+        min_return=8,
+    ),
+    "ppo-batched": Case(
+        fields={
+            "algorithm": "GALA-PPO",
+            "environment": {"id": "gala_worker.gpu_check.lamp:Lamps", "simulators": 32},
+            "gossip": {"maxStaleness": 2, "peerTimeoutSeconds": 120},
+            "hyperparameters": _LAMP_SETTINGS | {"learningRate": 3e-3},
+        },
+        steps=10_000,
         min_return=8,
     ),
     "sac": Case(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -25,7 +26,7 @@ MIN_EXPLAINED_VARIANCE: Final = 0.2
 MAX_DISAGREEMENT: Final = 0.5
 MIN_RESTORED_SHARE: Final = 0.75
 MAX_DIFFERENCE: Final = {torch.float32: 0.1, torch.bfloat16: 0.3}
-"""By compute type. On a GPU, float32 is TF32, with 11 significant bits; bfloat16 has 8."""
+"""By compute type. cuDNN convolves float32 as TF32, with 11 significant bits; bfloat16 has 8."""
 DEADLINE_SECONDS: Final = 900
 """Ends a ring that hangs."""
 
@@ -41,7 +42,7 @@ class Finding(NamedTuple):
 def check_case(case: Case, folder: Path, device: torch.device) -> Iterator[Finding]:
     """Train `case` in `folder`, and yield the findings. Raises: GalaError if a run fails."""
     trained = _train(case, folder, case.steps, gpus=1)
-    findings = check_devices(trained), check_gossip(trained), check_learning(case, trained)
+    findings = check_devices(trained), check_mode(trained), check_gossip(trained), check_learning(case, trained)
     yield from findings
     yield (agreement := check_agreement(trained.directory, device))
     if not all(finding.passed for finding in (*findings, agreement)):
@@ -64,7 +65,7 @@ def _train(case: Case, folder: Path, steps: int, *, gpus: int) -> Run:
             learners=2,
             seed=1,
             total_steps=steps,
-            worker={"gpus": gpus},
+            worker={"gpus": gpus, "cudaGraphs": case.cuda_graphs if gpus else None},
             run_policy={"backoffLimit": 0, "activeDeadlineSeconds": DEADLINE_SECONDS},  # a restart would hide a crash
         )
     return read_run(run.path)
@@ -77,6 +78,13 @@ def check_devices(run: Run) -> Finding:
     precisions = {event["precision"] for event in events if event["event"] == "started"}
     passed = bool(devices) and all(device.startswith("cuda") for device in devices)
     return Finding("device", passed, f"{', '.join(devices)} in {', '.join(precisions)}")
+
+
+def check_mode(run: Run) -> Finding:
+    """Check that no learner has given up a graph. Each has compared its replays with the eager code."""
+    logs = (run.directory / names.learner_directory(learner.rank) / names.LOG_FILE for learner in run.learners)
+    modes = {["none", *re.findall(r" mode: (.*)", log.read_text(errors="replace"))][-1] for log in logs}
+    return Finding("mode", all(mode.endswith("GPU with CUDA graphs") for mode in modes), " | ".join(sorted(modes)))
 
 
 def check_gossip(run: Run) -> Finding:
@@ -141,5 +149,5 @@ def check_resume(before: Run, after: Run, learning: Finding) -> Finding:
 
 
 def _measure_speed(run: Run) -> float:
-    """Return the ring's steps per second after each learner's first update, which includes cuDNN's autotuning."""
+    """Return the ring's steps per second after each learner's first update, which includes the start of cuDNN."""
     return math.fsum(compute_rate(learner, "steps") for learner in run.learners if len(learner.train) > 1)

@@ -1,4 +1,4 @@
-"""An image environment that a convolutional network learns within seconds, and an encoder for it."""
+"""An image environment that a convolutional network learns within seconds, an encoder, and a form on the GPU."""
 
 from __future__ import annotations
 
@@ -43,6 +43,28 @@ class Lamp(gymnasium.Env[Image, np.int64]):
         image = np.zeros((SIZE, SIZE, 3), np.uint8)
         image[row : row + LAMP_SIZE, column : column + LAMP_SIZE] = 255
         return image
+
+
+class Lamps:
+    """A batch of lamps on the GPU. An observation is the side, as 0 or 1."""
+
+    is_vector_env = True
+
+    def __init__(self, num_envs: int) -> None:
+        self.single_observation_space, self.single_action_space = spaces.Box(0, 1, (1,)), spaces.Discrete(2)
+        self.num_envs, self._steps, self._sides = num_envs, 0, torch.zeros(num_envs, 1, device="cuda")
+
+    def reset(self, **_: Any) -> tuple[Tensor, dict[str, Any]]:
+        """Start all episodes."""
+        self._steps, self._sides = 0, torch.rand_like(self._sides).round()
+        return self._sides, {}
+
+    def step(self, actions: Tensor) -> tuple[Tensor, Tensor, Tensor, Tensor, dict[str, Any]]:
+        """Reward the actions as `Lamp` does."""
+        rewards = (actions == self._sides[:, 0]).float()
+        self._steps, self._sides = self._steps + 1, torch.rand_like(self._sides).round()
+        ended = torch.full_like(rewards, self._steps % EPISODE_STEPS == 0, dtype=torch.bool)
+        return self._sides, rewards, ended, torch.zeros_like(ended), {}
 
 
 class Eye(nn.Module):

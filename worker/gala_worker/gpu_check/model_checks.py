@@ -13,7 +13,6 @@ from gala_worker.algorithms.model_based import fitting, imagination, segments
 from gala_worker.algorithms.model_based.actuator import Actuator
 from gala_worker.algorithms.sac.minibatch import Minibatch
 from gala_worker.algorithms.sac.step import SAC
-from gala_worker.backends.cpu.cache.rollout import ActivationCache
 from gala_worker.model import PolicyNetwork
 from gala_worker.model.batch import forward_batch
 from gala_worker.model.flat import FlatState
@@ -62,8 +61,7 @@ def measure_explained_variance(played: Play, discount: float) -> float:
 def measure_difference(policy: PolicyNetwork, observations: Tensor, device: torch.device, dtype: torch.dtype) -> float:
     """Return the largest relative error of the action parameters, the values and each layer's gradient on `device`.
 
-    The reference is the plain forward pass on the CPU in float32. It is compared with both passes that training uses:
-    the cached one of acting and A2C, and PPO's over a minibatch. `observations` are [T, B, ...].
+    The reference is the plain forward pass on the CPU in float32. `observations` are [T, B, ...].
     The gradients of GALA-SAC and GALA-MB are compared with themselves on the CPU.
     """
     if isinstance(policy, ModelBasedActor):
@@ -78,15 +76,8 @@ def measure_difference(policy: PolicyNetwork, observations: Tensor, device: torc
     output = reference(observations.flatten(0, 1))
     expected = _differentiate(reference, reference_flat, output.parameters, output.value)
 
-    observations = observations.to(device)
-    length, batch = observations.shape[:2]
-    cache = ActivationCache(moved, length, batch, dtype)
-    cache.begin()
-    for step in observations:
-        cache.act(step, torch.zeros(batch, dtype=torch.bool, device=device))
-    found = _differentiate(moved, flat, *cache.replay())
-    found += _differentiate(moved, flat, *forward_batch(moved, observations, None, None, compute_type=dtype))
-    return _find_largest_error(found, expected * 2)
+    replay = forward_batch(moved, observations.to(device), compute_type=dtype)
+    return _find_largest_error(_differentiate(moved, flat, *replay), expected)
 
 
 def measure_encoder_difference(player: Player, device: torch.device) -> float:
