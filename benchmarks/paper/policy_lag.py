@@ -30,6 +30,7 @@ import torch
 from pydantic import JsonValue
 
 from gala.spec import Environment, Hyperparameters, Policy
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.baselines.parameter_server.impala_rollouts import RolloutBatch
 from gala_worker.baselines.parameter_server.impala_update import Impala
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
@@ -151,16 +152,10 @@ def train(task: str, arm: str, lag: int, seed: int, steps: int | None = None) ->
     (policy, flat), (acting, lagging) = build(), build()
     # A frozen policy acts in torch, as the learner computes, so that both arms are bit for bit equal without a lag.
     acting.requires_grad_(False)
-    learner = Impala(policy, flat, hyper, torch.float32)
+    learner = Impala(policy, flat, hyper, CpuBackend())
     length = settings.rollout_length
     stepper = Stepper(
-        simulators,
-        acting,
-        seed=seed * 1000,
-        compute_type=torch.float32,
-        rollout_length=length,
-        record=True,
-        observe=False,
+        simulators, acting, CpuBackend(), seed=seed * 1000, rollout_length=length, record=True, observe=False
     )
     collector = Collector(stepper, clip_rewards=False)
     versions = deque([flat.vector.clone()], maxlen=lag + 1)

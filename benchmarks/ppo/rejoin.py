@@ -19,6 +19,7 @@ from torch import Tensor
 
 from gala.spec import parse
 from gala_worker.algorithms.a2c.rule import A2C
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.environments import make_simulators
 from gala_worker.evaluation.episodes import evaluate
 from gala_worker.model import make_policy
@@ -59,7 +60,7 @@ class Half:
         simulators = make_simulators(SPEC.environment, SPEC.environment.simulators)
         self.policy = make_policy(simulators.observation_space, simulators.action_space, SPEC.policy, seed=seed)
         self.flat = FlatState(self.policy, self.policy.gossiped_buffers())
-        self.learner = A2C(self.policy, self.flat, SPEC.hyperparameters)
+        self.learner = A2C(self.policy, self.flat, SPEC.hyperparameters, CpuBackend())
         self.statistics: ReturnStatistics = copy.copy(origin.statistics) if origin else ReturnStatistics()
         if origin is not None:
             self.flat.vector.copy_(origin.flat.vector)
@@ -67,7 +68,7 @@ class Half:
                 tensor.copy_(origin.learner.optimizer.state[name])
         clips, normalisation = configure_rewards(SPEC, self.statistics)
         length = SPEC.hyperparameters.rollout_length
-        stepper = Stepper(simulators, self.policy, seed=seed, compute_type=torch.float32, rollout_length=length)
+        stepper = Stepper(simulators, self.policy, CpuBackend(), seed=seed, rollout_length=length)
         self.collector = Collector(stepper, clip_rewards=clips, normalise_rewards=normalisation)
         self.steps = 0
 

@@ -150,15 +150,15 @@ class CostlyUpdates:
     """A callback that makes a learner's optimiser steps sleep, as if it had a large network and a core to itself."""
 
     def __init__(self, sample_seconds: float) -> None:
-        from gala_worker.backends.cpu.numpy_gradient import NumpyGradient  # Sample Factory has no GALA
+        from gala_worker.backends.cpu.numpy_gradient import NumpyPPOGradient  # Sample Factory has no GALA
 
-        differentiate = NumpyGradient.differentiate
+        differentiate = NumpyPPOGradient.differentiate
 
         def differentiate_slowly(gradient: Any, chosen: Any, objective: Any) -> Any:
-            time.sleep(sample_seconds * len(chosen))  # stands for its computation
+            time.sleep(sample_seconds * len(chosen.indices))  # stands for its computation
             return differentiate(gradient, chosen, objective)
 
-        NumpyGradient.differentiate = differentiate_slowly  # type: ignore[assignment,method-assign]
+        NumpyPPOGradient.differentiate = differentiate_slowly  # type: ignore[assignment,method-assign]
 
     def on_start(self, learner: Any) -> None:
         """Do nothing: a callback needs a hook."""

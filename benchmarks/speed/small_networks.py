@@ -71,7 +71,7 @@ def serve_rounds(contender: str, folder: Path, rank: int) -> None:
         from gala_worker.system.time_shares import total_seconds
     if contender == PLAIN:
         mock.patch("gala_worker.backends.cpu.numpy_mlp.is_supported", return_value=False).start()
-        mock.patch("gala_worker.algorithms.optimizers.rmsprop.SMALL", 0).start()
+        mock.patch("gala_worker.backends.cpu.numpy_optimizers.SMALL", 0).start()
     step, began, until = GossipAlgorithm.step, Counter[str](), 0
 
     def read_totals(steps: int) -> Counter[str]:

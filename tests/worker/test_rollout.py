@@ -14,6 +14,8 @@ from collectors import build_collector
 from gala.spec import Hyperparameters, Policy
 from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.algorithms.updates.returns import compute_targets
+from gala_worker.backends.cpu.actors import MlpInputs
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.environments import Transition, make_simulators
 from gala_worker.model import PolicyNetwork, make_policy
 from gala_worker.model.flat import FlatState
@@ -138,11 +140,14 @@ def test_rewards_are_normalised_after_they_are_clipped_and_either_end_ends_a_ret
 def test_replayed_values_are_those_of_acting_and_the_last_is_the_bootstrap(recurrent: bool) -> None:
     collector, simulators, policy = make(recurrent=recurrent)
     for _ in range(3):
-        first_state = collector.stepper.cache._state
+        first_state = collector.stepper.actor.state
         rollout = collector.collect()
-        replayed = rollout.cache.replay()
-        torch.testing.assert_close(replayed.values, rollout.values[:-1])
-        assert replayed.values.requires_grad
+        if isinstance(rollout.cache, MlpInputs):
+            replayed = policy(torch.from_numpy(rollout.cache.inputs)).value.view(T, B)
+        else:
+            replayed = rollout.cache.replay().values
+        torch.testing.assert_close(replayed, rollout.values[:-1])
+        assert replayed.requires_grad
     if not recurrent:
         running = needs_action(simulators.transitions[-1])
         last = torch.from_numpy(simulators.transitions[-1].observations)
@@ -200,7 +205,7 @@ def test_equal_seeds_give_equal_actions_and_others_do_not() -> None:
 def test_an_update_lowers_the_value_error_on_its_own_rollout() -> None:
     collector, _, policy = make()
     flat = FlatState(policy, policy.gossiped_buffers())
-    algorithm = A2C(policy, flat, Hyperparameters(discount=0.0, learning_rate=1e-3))
+    algorithm = A2C(policy, flat, Hyperparameters(discount=0.0, learning_rate=1e-3), CpuBackend())
     rollout = collector.collect()
     losses = [float(algorithm.update(rollout, 0.0).loss.value) for _ in range(30)]
     assert losses[-1] < 0.9 * losses[0]
@@ -210,9 +215,9 @@ def test_the_linear_learning_rate_schedule_decays_to_zero() -> None:
     collector, _, policy = make()
     flat = FlatState(policy)
     rollout = collector.collect()
-    linear = A2C(policy, flat, Hyperparameters(learning_rate=1e-3, learning_rate_schedule="linear"))
+    linear = A2C(policy, flat, Hyperparameters(learning_rate=1e-3, learning_rate_schedule="linear"), CpuBackend())
     assert [linear.update(rollout, p).learning_rate for p in (0.0, 0.25, 1.0, 1.1)] == [1e-3, 7.5e-4, 0.0, 0.0]
-    constant = A2C(policy, flat, Hyperparameters(learning_rate=1e-3))
+    constant = A2C(policy, flat, Hyperparameters(learning_rate=1e-3), CpuBackend())
     assert constant.update(rollout, 0.9).learning_rate == 1e-3
 
 
@@ -220,7 +225,10 @@ def test_the_linear_learning_rate_schedule_decays_to_zero() -> None:
 def test_the_hyperparameters_reach_the_loss(changed: dict[str, float]) -> None:
     collector, _, policy = make()
     flat, rollout = FlatState(policy), collector.collect()
-    losses = [A2C(policy, flat, Hyperparameters(**hyper)).gradient(rollout).total.item() for hyper in ({}, changed)]
+    losses = [
+        A2C(policy, flat, Hyperparameters(**hyper), CpuBackend()).gradient(rollout).total.item()
+        for hyper in ({}, changed)
+    ]
     assert losses[0] != losses[1]
 
 

@@ -13,7 +13,7 @@ import torch
 from gymnasium import spaces
 from gymnasium.vector import AutoresetMode, VectorEnv
 
-from collectors import build_collector
+from collectors import backend_of, build_collector
 from gala.spec import Environment, RunSpec
 from gala_worker.algorithms.ppo.rule import PPO
 from gala_worker.environments import Simulators, make_simulators
@@ -53,7 +53,7 @@ def train_and_score(spec: RunSpec, updates: int = 15, device: str = "cpu") -> fl
     with closing(make_simulators(spec.environment, spec.environment.simulators, seed=1)) as simulators:
         policy = make_policy(simulators.observation_space, simulators.action_space, spec.policy, seed=1).to(device)
         flat = FlatState(policy, policy.gossiped_buffers())
-        rule = PPO(policy, flat, hyper, compute_type=torch.float32)
+        rule = PPO(policy, flat, hyper, backend_of(policy))
         collector = make_collector(simulators, policy, hyper.rollout_length, discount=hyper.discount)
         for _ in range(updates):
             assert not rule.update(collector.collect(), 0.0).is_skipped

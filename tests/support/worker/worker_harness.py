@@ -13,7 +13,7 @@ import torch
 from gala import names
 from gala.plan import Address, RunPlan, plan
 from gala.spec import parse
-from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
+from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup, make_collector
 from gala_worker.algorithms.updates.result import Update
 from gala_worker.checkpointing.state import Counters
 from gala_worker.learner.worker import Worker
@@ -51,7 +51,7 @@ class ScriptedAlgorithm(Algorithm):
     def begin(self, stepper: Stepper | None, counters: Counters) -> None:
         self.stepper = stepper
         if stepper is not None:
-            self.make_collector(stepper, self.plan.spec, counters)
+            make_collector(self, stepper, self.plan.spec, counters)
 
     def step(self, counters: Counters, *, measure: bool) -> Update | None:
         counters.updates += 1

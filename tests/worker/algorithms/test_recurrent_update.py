@@ -18,6 +18,7 @@ from collectors import build_collector
 from gala.spec import Hyperparameters, Policy
 from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.algorithms.ppo.rule import PPO
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from toy_environments import Make
@@ -136,11 +137,11 @@ def test_updates_are_those_of_one_episode_after_another(make: Make, algorithm: s
     net = {name: tensor.double().requires_grad_() for name, tensor in flat.tensors().items()}
     is_ppo, learner, optimizer = (
         algorithm == "PPO",
-        A2C(policy, flat, hyper),
+        A2C(policy, flat, hyper, CpuBackend()),
         torch.optim.RMSprop(net.values(), eps=0.01),
     )
     if is_ppo:
-        learner = PPO(policy, flat, hyper, compute_type=torch.float32, seed=SEED)
+        learner = PPO(policy, flat, hyper, CpuBackend(), seed=SEED)
         optimizer = torch.optim.Adam(net.values(), lr=0.01, eps=0.01)
     collector = build_collector(
         simulators,

@@ -18,6 +18,7 @@ from gala.spec import Hyperparameters, Policy
 from gala_worker.algorithms.ppo.gradient import Terms
 from gala_worker.algorithms.ppo.rolling import RollingUpdate
 from gala_worker.algorithms.ppo.rule import PPO
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout.rewards import ReturnStatistics, RewardNormalisation
@@ -45,7 +46,7 @@ class Trainer:
         spaces, hyper = (simulators.observation_space, simulators.action_space), Hyperparameters(**settings)
         self.policy = make_policy(*spaces, Policy(**dict(policy)), seed=3)
         flat = FlatState(self.policy, self.policy.gossiped_buffers())
-        self.ppo = PPO(self.policy, flat, hyper, compute_type=torch.float32)
+        self.ppo = PPO(self.policy, flat, hyper, CpuBackend())
         collector = build_collector(
             simulators,
             self.policy,
@@ -123,13 +124,13 @@ def measure_uses(lengths, decay, seconds, *, independent, updates, restarts=0.01
         return load(rollout, **options)
 
     def count_uses(chosen, objective):
-        for position in chosen.tolist():
+        for position in chosen.indices.tolist():
             index, step, lookahead = loaded.samples[position]
-            uses[index, step][lookahead] += T * B / 2 / len(chosen)  # a minibatch's loss is a mean
-        return Terms(0.0, 0.0, 0.0, 0.0, 0.0, 0.0, len(chosen))
+            uses[index, step][lookahead] += T * B / 2 / len(chosen.indices)  # a minibatch's loss is a mean
+        return Terms(0.0, 0.0, 0.0, 0.0, 0.0, 0.0, len(chosen.indices))
 
     gradient.load, gradient.differentiate = note_rollout, count_uses
-    trainer.ppo.optimizer.queue_step = lambda *arguments, **options: None
+    trainer.ppo.optimizer.step = lambda *arguments, **options: 0.0
     trainer.train(updates)
     return environments, uses
 
@@ -203,9 +204,10 @@ def test_simulators_that_drift_apart_are_learned_from_as_soon_and_as_evenly_as_i
         trainer = Trainer(environments, independent=independent, policy={"normalize_observations": False}, **sizes)
 
         def note_ages(chosen, objective):
-            for index, step in trainer.rolling._loaded.rollout.recording.observations.flatten(0, 1)[chosen].tolist():
+            seen = trainer.rolling._loaded.rollout.recording.observations.flatten(0, 1)
+            for index, step in seen[chosen.indices].tolist():
                 ages[index, step].append((len(made_at) - made_at[index, step]) / 8)
-            return Terms(0.0, 0.0, 0.0, 0.0, 0.0, 0.0, len(chosen))
+            return Terms(0.0, 0.0, 0.0, 0.0, 0.0, 0.0, len(chosen.indices))
 
         trainer.ppo.gradient.differentiate = note_ages
         trainer.train(10)

@@ -14,7 +14,7 @@ import torch
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from collectors import build_collector
+from collectors import build_collector, collect_segment
 from gala.spec import Environment, Policy
 from gala_worker.environments.pool import failures
 from gala_worker.environments.pool.calls import MAX_LISTED
@@ -68,7 +68,7 @@ def test_every_finished_step_reaches_the_learner_once_and_no_seed_repeats(
         return {what for row in range(4) for (what,) in read("fault", row)}
 
     while min(map(len, learned)) < 15 or list_faults() != {"step", "reset", "call"}:
-        rollout = collector.collect_segment(24, lambda rows, steps: False, independent=independent).rollout
+        rollout = collect_segment(collector, 24, independent=independent).rollout
         for t, row in rollout.valid.nonzero().tolist():
             target = rollout.rewards[t, row] + DISCOUNT * rollout.values[t + 1, row] * ~rollout.terminated[t, row]
             learned[row].append((rollout.recording.outcomes.rewards[t, row], float(target)))

@@ -13,7 +13,7 @@ import psutil
 import pytest
 import torch
 
-from collectors import build_collector
+from collectors import build_collector, collect_segment
 from gala.errors import SimulatorError
 from gala.processes.supervisor import build_worker_environment
 from gala.spec import Environment, Policy
@@ -105,7 +105,7 @@ def test_a_cut_off_episode_is_bootstrapped_and_its_lost_step_is_not_learned_from
     collector = build_collector(simulators, policy, rollout_length=6, record=True, discount=0.9, **options)
     sent = simulators.send
     simulators.send = lambda actions: ((file := next(faults, None)) and file.touch(), sent(actions))
-    rollout = collector.collect_segment(6, lambda rows, steps: False, independent=independent).rollout
+    rollout = collect_segment(collector, 6, independent=independent).rollout
     assert (rollout.valid[:, 0].tolist(), rollout.num_steps) == ([True, True, False, True, True, True], 5)
     steps = rollout.rewards, rollout.values, rollout.terminated, rollout.truncated
     for gae_lambda in (None, 0.7):

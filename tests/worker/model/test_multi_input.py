@@ -18,6 +18,7 @@ import signposts
 from collectors import build_collector
 from gala.spec import Hyperparameters, Policy
 from gala_worker.algorithms.ppo.rule import PPO
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.environments import Simulators
 from gala_worker.environments.spaces.packing import PackedSpace
 from gala_worker.model import PolicyNetwork, make_policy
@@ -91,7 +92,7 @@ def test_a_task_that_needs_both_the_image_and_the_vector_is_learned(
     hyperparameters = Hyperparameters(
         learning_rate=learning_rate, discount=0.5, gae_lambda=0.95, clip_range=0.2, entropy_coefficient=0
     )
-    learner = PPO(policy, FlatState(policy, policy.gossiped_buffers()), hyperparameters, compute_type=torch.float32)
+    learner = PPO(policy, FlatState(policy, policy.gossiped_buffers()), hyperparameters, CpuBackend())
     score = 0.0
     for _ in range(60):  # a third of them is enough
         learner.update(collector.collect(), 0.0)

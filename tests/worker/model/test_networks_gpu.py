@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from collectors import build_collector
+from collectors import backend_of, build_collector
 from gala.spec import Environment, Hyperparameters, Policy
 from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.checkpointing.state import Counters, capture, restore
@@ -26,7 +26,11 @@ def test_an_update_is_made_and_a_checkpoint_restored(network: str, raw: bool) ->
     first, second = (FlatState(policy, policy.gossiped_buffers()) for policy in policies)
     options = {"rollout_length": 12, "clip_rewards": False, "compute_type": torch.float32, "seed": 1}
     collector = build_collector(simulators, policies[0], **options)
-    assert not A2C(policies[0], first, Hyperparameters()).update(collector.collect(), 0.0).is_skipped
+    assert (
+        not A2C(policies[0], first, Hyperparameters(), backend_of(policies[0]))
+        .update(collector.collect(), 0.0)
+        .is_skipped
+    )
     assert restore([capture(first, {}, Counters())], 0, second, {})
     assert torch.equal(second.gather(), first.gather())
     simulators.close()
@@ -45,7 +49,7 @@ def test_a_module_that_moves_itself_to_the_gpu_trains_there_and_plays_on_the_cpu
     first, second = (FlatState(policy, policy.gossiped_buffers()) for policy in (learner, player))
     options = {"rollout_length": 12, "clip_rewards": False, "compute_type": torch.float32, "seed": 1}
     collector = build_collector(simulators, learner, **options)
-    assert not A2C(learner, first, Hyperparameters()).update(collector.collect(), 0.0).is_skipped
+    assert not A2C(learner, first, Hyperparameters(), backend_of(learner)).update(collector.collect(), 0.0).is_skipped
     rows = simulators.reset(0)
     for _ in range(2):  # the second time, only a buffer has changed
         second.load(first.tensors())

@@ -7,6 +7,7 @@ import pytest
 import torch
 
 from batched_environments import describe, make_collector
+from collectors import collect_segment
 from gala.spec import Hyperparameters, Policy, RunSpec
 from gala_worker.algorithms.ppo.window import Window
 from gala_worker.environments import make_simulators
@@ -56,7 +57,7 @@ def test_both_hooks_get_the_last_observations_the_raw_rewards_and_the_privileged
         policy = make_policy(simulators.observation_space, simulators.action_space, settings, seed=1)
         collector = make_collector(simulators, policy, 8, hooks=Hooks(training_rewards=on_rewards))
         for _ in range(30):  # the window's ring buffer wraps twice
-            segment = collector.collect_segment(window.next_rows, lambda *_: False, independent=kind == "pooled")
+            segment = collect_segment(collector, window.next_rows, independent=kind == "pooled")
             if (contents := window.append(segment)) is not None:
                 rollout, recording = contents.rollout, contents.rollout.recording
                 positions = contents.samples[rollout.valid.flatten()[contents.samples]]

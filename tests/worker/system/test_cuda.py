@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 import torch
 
-from collectors import build_collector
+from collectors import backend_of, build_collector
 from doubles.fleet import small_plan
 from doubles.network import MemoryNetwork
 from gala.spec import Environment, Hyperparameters, Policy
@@ -60,7 +60,7 @@ def test_a_learner_on_a_gpu_makes_updates_that_are_finite() -> None:
     policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=1).to(device)
     flat = FlatState(policy, policy.gossiped_buffers())
     before = flat.vector.clone()
-    algorithm = A2C(policy, flat, Hyperparameters())
+    algorithm = A2C(policy, flat, Hyperparameters(), backend_of(policy))
     collector = build_collector(
         simulators,
         policy,

@@ -13,6 +13,7 @@ from gala.plan import plan
 from gala.spec import parse
 from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.algorithms.ppo.rule import PPO
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.learner.worker import Worker
 from gala_worker.rollout.rewards import ReturnStatistics, configure_rewards
 from gala_worker.system.config import WorkerConfig
@@ -82,7 +83,7 @@ def make_agent(name, algorithm="GALA-PPO", kwargs=None, **hyperparameters):
 
 def train(agent, updates):
     spec = agent.run.spec
-    ppo = PPO(agent.policy, agent.flat, spec.hyperparameters, compute_type=torch.float32)
+    ppo = PPO(agent.policy, agent.flat, spec.hyperparameters, CpuBackend())
     collector = agent.collector(1, record=True, normalise_rewards=configure_rewards(spec, ReturnStatistics())[1])
     for _ in range(updates):
         assert not ppo.update(collector.collect(), 0.0).is_skipped
@@ -146,7 +147,7 @@ def test_a_linear_entropy_schedule_scales_the_coefficient(algorithm, is_plain):
                 "Sensor", algorithm, rolloutLength=8, learningRateSchedule="constant", epochs=2, **entropy
             )
             parts = agent.policy, agent.flat, agent.run.spec.hyperparameters
-            learner = A2C(*parts) if algorithm == "GALA-A2C" else PPO(*parts, compute_type=torch.float32)
+            learner = A2C(*parts, CpuBackend()) if algorithm == "GALA-A2C" else PPO(*parts, CpuBackend())
             learner.update(agent.collector(1, record=algorithm == "GALA-PPO").collect(), progress)
         agent.close()
         return agent.flat.gradient

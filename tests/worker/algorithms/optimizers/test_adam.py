@@ -1,25 +1,22 @@
-"""The flat Adam against torch.optim.Adam with torch.nn.utils.clip_grad_norm_."""
+"""Both forms of the flat Adam against torch.optim.Adam with torch.nn.utils.clip_grad_norm_."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
-from contextlib import nullcontext
 
 import pytest
 import torch
 
 from gala_worker.algorithms.optimizers.adam import STEPS, Adam
-from plain_path import plain_path
+from gala_worker.backends.cpu.numpy_optimizers import NumpyAdam
 
 SIZE = 1000
 EPSILON = 1e-5
 
 
-@pytest.fixture(autouse=True, params=["numpy", "torch"])
-def both_paths(request: pytest.FixtureRequest) -> Iterator[None]:
-    with plain_path() if request.param == "torch" else nullcontext():
-        yield
+@pytest.fixture(params=[Adam, NumpyAdam], ids=["torch", "numpy"])
+def form(request: pytest.FixtureRequest) -> type[Adam]:
+    return request.param
 
 
 def start(seed: int = 0) -> torch.Tensor:
@@ -27,10 +24,10 @@ def start(seed: int = 0) -> torch.Tensor:
 
 
 @pytest.mark.parametrize("max_norm", [0.5, 3.0, 1e9])
-def test_a_hundred_steps_equal_torch_adam_with_norm_clipping(max_norm: float) -> None:
+def test_a_hundred_steps_equal_torch_adam_with_norm_clipping(form: type[Adam], max_norm: float) -> None:
     ours, theirs = start(), torch.nn.Parameter(start())
     reference = torch.optim.Adam([theirs], lr=2.5e-4, eps=EPSILON)
-    optimizer = Adam(ours, epsilon=EPSILON)
+    optimizer = form(ours, epsilon=EPSILON)
     generator = torch.Generator().manual_seed(1)
     for k in range(100):
         # Lengths from 0.03 to 30: some are clipped, some are not.
@@ -41,7 +38,7 @@ def test_a_hundred_steps_equal_torch_adam_with_norm_clipping(max_norm: float) ->
         reference.param_groups[0]["lr"] = rate
         reference.step()
         found = optimizer.step(gradient, learning_rate=rate, max_gradient_norm=max_norm)
-        assert found == pytest.approx(float(norm), rel=1e-5)
+        assert float(found) == pytest.approx(float(norm), rel=1e-5)
     torch.testing.assert_close(ours, theirs.detach(), rtol=1e-5, atol=1e-6)
     expected = reference.state[theirs]
     torch.testing.assert_close(optimizer.state["optimizer.average"], expected["exp_avg"], rtol=1e-4, atol=1e-8)
@@ -49,34 +46,38 @@ def test_a_hundred_steps_equal_torch_adam_with_norm_clipping(max_norm: float) ->
     assert int(optimizer.state[STEPS]) == int(expected["step"]) == 100
 
 
-def test_epsilon_is_added_after_the_correction_of_the_bias() -> None:
+def test_epsilon_is_added_after_the_correction_of_the_bias(form: type[Adam]) -> None:
     parameters = torch.zeros(1)
     # In the first step the corrected moments are g and g^2, so the step is rate * g / (|g| + epsilon).
-    Adam(parameters, epsilon=1.0).step(torch.ones(1), learning_rate=1.0, max_gradient_norm=10.0)
+    form(parameters, epsilon=1.0).step(torch.ones(1), learning_rate=1.0, max_gradient_norm=10.0)
     assert float(parameters) == pytest.approx(-0.5)
 
 
+@pytest.mark.parametrize("memory", [None, 9.0])
 @pytest.mark.parametrize("bad", [math.nan, math.inf])
-def test_a_non_finite_gradient_changes_nothing_and_shows_in_the_norm(bad: float) -> None:
+def test_a_non_finite_gradient_changes_nothing_and_shows_in_the_norm(
+    form: type[Adam], bad: float, memory: float | None
+) -> None:
     parameters = start()
-    optimizer = Adam(parameters, epsilon=EPSILON)
-    optimizer.step(start(1), learning_rate=1e-3, max_gradient_norm=0.5)
+    optimizer = form(parameters, epsilon=EPSILON)
+    for seed in (1, 3):
+        optimizer.step(start(seed), learning_rate=1e-3, max_gradient_norm=0.5, memory=memory)
     before, state = parameters.clone(), {name: tensor.clone() for name, tensor in optimizer.state.items()}
     gradient = start(2)
     gradient[17] = bad
-    found = optimizer.step(gradient, learning_rate=1e-3, max_gradient_norm=0.5)
+    found = optimizer.step(gradient, learning_rate=1e-3, max_gradient_norm=0.5, memory=memory)
     assert not math.isfinite(found)
     assert torch.equal(parameters, before)
     assert all(torch.equal(tensor, state[name]) for name, tensor in optimizer.state.items())
 
 
-def test_restoring_the_state_resumes_exactly() -> None:
+def test_restoring_the_state_resumes_exactly(form: type[Adam]) -> None:
     first = start()
-    optimizer = Adam(first, epsilon=EPSILON)
+    optimizer = form(first, epsilon=EPSILON)
     for seed in (1, 2, 3):
         optimizer.step(start(seed), learning_rate=1e-3, max_gradient_norm=0.5)
     second = first.clone()
-    resumed = Adam(second, epsilon=EPSILON)
+    resumed = form(second, epsilon=EPSILON)
     for name, tensor in resumed.state.items():
         tensor.copy_(optimizer.state[name])
     for each in (optimizer, resumed):
@@ -84,10 +85,30 @@ def test_restoring_the_state_resumes_exactly() -> None:
     assert torch.equal(first, second)
 
 
-def test_a_long_memory_averages_the_squares_of_all_steps_alike() -> None:
-    optimizer = Adam(start(), epsilon=EPSILON)
-    optimizer.memory, gradients = 1000.0, [start(seed) * (30 if seed == 1 else 1) for seed in range(300)]
+def test_a_long_memory_averages_the_squares_of_all_steps_alike(form: type[Adam]) -> None:
+    optimizer = form(start(), epsilon=EPSILON)
+    gradients = [start(seed) * (30 if seed == 1 else 1) for seed in range(300)]
     for gradient in gradients:
-        optimizer.step(gradient, learning_rate=0.01, max_gradient_norm=1e9)
+        optimizer.step(gradient, learning_rate=0.01, max_gradient_norm=1e9, memory=1000.0)
     found = optimizer.state["optimizer.square_average"] / (1 - 0.999**300)
     torch.testing.assert_close(found, torch.stack(gradients).square().mean(0), rtol=1e-3, atol=0)
+
+
+@pytest.mark.parametrize("earlier", [0, 5000, 10**6], ids=lambda steps: f"after {steps} steps")
+def test_steps_with_a_changing_memory_follow_the_formulas(form: type[Adam], earlier: int) -> None:
+    """The corrected second moment is a running mean. The usual weight of a new square is divided by the memory."""
+    parameters, average, mean_square = torch.zeros(SIZE), torch.zeros(SIZE).double(), torch.zeros(SIZE).double()
+    optimizer = form(parameters, epsilon=EPSILON)
+    if earlier:
+        optimizer.state[STEPS].fill_(earlier)
+        optimizer.state["optimizer.square_average"].copy_(mean_square.fill_(1e-4) * (1 - 0.999**earlier))
+    for k, memory in enumerate([4.0, None, 2.0, 400.0, 1e4] * 4):
+        steps, gradient = earlier + k + 1, start(k) * (1.0 if k % 3 else 0.01)
+        clipped = gradient.double() * min(1.0, 3.0 / float(gradient.norm()))
+        usual = 0.001 / (1 - 0.999**steps)
+        mean_square.lerp_(clipped.square(), usual if memory is None else max(usual / memory, 1 / steps))
+        average.lerp_(clipped, 0.1)
+        parameters.zero_()
+        optimizer.step(gradient, learning_rate=1.0, max_gradient_norm=3.0, memory=memory)
+        expected = -average / (1 - 0.9**steps) / (mean_square.sqrt() + EPSILON)
+        torch.testing.assert_close(parameters.double(), expected, rtol=1e-4, atol=1e-5)

@@ -1,34 +1,31 @@
 """The mathematics of slow momentum."""
 
 import math
-from contextlib import nullcontext
 
 import pytest
 import torch
 
 from gala_worker.algorithms.optimizers.momentum import DECAY, WARM_UP_UPDATES, SlowMomentum
-from gala_worker.algorithms.optimizers.rmsprop import BLOCK, RMSprop
-from plain_path import plain_path
+from gala_worker.algorithms.optimizers.rmsprop import RMSprop, Step
+from gala_worker.backends.cpu.numpy_optimizers import NumpyRMSprop
 
-
-@pytest.fixture(params=["numpy", "torch"])
-def both_paths(request):
-    with plain_path() if request.param == "torch" else nullcontext():
-        yield
+both_forms = pytest.mark.parametrize("form", [RMSprop, NumpyRMSprop], ids=["torch", "numpy"])
 
 
 class Learner:
-    def __init__(self, size, weight=None):
+    def __init__(self, size, weight=None, form=RMSprop):
         self.x, self.weight, self.updates = torch.zeros(size), weight, 0
-        self.optimizer = RMSprop(self.x, decay=0.99, epsilon=1e-5)
+        self.optimizer = form(self.x, decay=0.99, epsilon=1e-5)
         if weight is not None:
             self.optimizer.momentum = SlowMomentum(self.x)
 
     def step(self, gradient, *, rate=1e-3, max_norm=1e9, measure=False):
-        if self.optimizer.momentum is not None:
-            self.optimizer.momentum.set_weight(self.weight, self.updates)
+        if (momentum := self.optimizer.momentum) is not None:
+            momentum.set_weight(self.weight, self.updates)
         self.updates += 1
-        return self.optimizer.step(gradient, learning_rate=rate, max_gradient_norm=max_norm, measure_update=measure)
+        options = {"blend": momentum and momentum.blend, "measure_update": measure}
+        norm, length = self.optimizer.step(gradient, learning_rate=rate, max_gradient_norm=max_norm, **options)
+        return Step(float(norm), float(length) if measure else None)
 
 
 def torch_directions(gradients, max_norm):
@@ -43,11 +40,10 @@ def torch_directions(gradients, max_norm):
     return torch.stack(directions)
 
 
-@pytest.mark.usefixtures("both_paths")
-@pytest.mark.parametrize(("size", "updates"), [(200, WARM_UP_UPDATES + 30), (BLOCK + 7, 5)])
+@both_forms
 @pytest.mark.parametrize(("is_damped", "own", "averaged"), [(True, 0.25, 7.75), (False, 1, 7)])
-def test_updates_equal_the_closed_form_over_torchs_directions(size, updates, is_damped, own, averaged):
-    generator = torch.Generator().manual_seed(1)
+def test_updates_equal_the_closed_form_over_torchs_directions(form, is_damped, own, averaged):
+    size, updates, generator = 200, WARM_UP_UPDATES + 30, torch.Generator().manual_seed(1)
     lengths = torch.tensor([0.1, 3.0] * updates)[:updates, None]  # every second gradient is clipped
     gradients = torch.randn(updates, size, generator=generator) * lengths / math.sqrt(size)
     directions, k = torch_directions(gradients, 0.5), torch.arange(updates, dtype=torch.float64)
@@ -55,7 +51,7 @@ def test_updates_equal_the_closed_form_over_torchs_directions(size, updates, is_
     rates = 1e-3 * (1 - k / updates)
     expected = -rates[:, None] * (own * directions + averaged * kernel @ directions)
 
-    learner = Learner(size, 7)
+    learner = Learner(size, 7, form)
     learner.optimizer.momentum.is_damped = is_damped
     for gradient, rate, change in zip(gradients, rates.tolist(), expected, strict=True):
         before = learner.x.clone()
@@ -64,21 +60,22 @@ def test_updates_equal_the_closed_form_over_torchs_directions(size, updates, is_
         assert step.update_norm == pytest.approx(float(change.norm()), rel=1e-4)
 
 
-@pytest.mark.usefixtures("both_paths")
-def test_a_weight_of_zero_is_rmsprop_to_the_last_bit():
-    plain, idle = Learner(100), Learner(100, 0.0)
+@both_forms
+def test_a_weight_of_zero_is_rmsprop_to_the_last_bit(form):
+    plain, idle = Learner(100, None, form), Learner(100, 0.0, form)
     for gradient in torch.randn(20, 100, generator=torch.Generator().manual_seed(1)):
         plain.step(gradient, max_norm=0.5)
         idle.step(gradient, max_norm=0.5)
     assert torch.equal(plain.x, idle.x)
 
 
-@pytest.mark.usefixtures("both_paths")
-def test_a_non_finite_gradient_changes_neither_parameters_nor_average():
-    learner = Learner(10, 2.0)
+@both_forms
+@pytest.mark.parametrize("bad", [math.nan, math.inf])
+def test_a_non_finite_gradient_changes_neither_parameters_nor_average(form, bad):
+    learner = Learner(10, 2.0, form)
     learner.step(torch.ones(10))
     x, average = learner.x.clone(), learner.optimizer.momentum.average.clone()
-    learner.step(torch.full((10,), math.nan))
+    learner.step(torch.tensor([bad, *[1.0] * 9]))
     assert average.all()
     assert torch.equal(learner.x, x)
     assert torch.equal(learner.optimizer.momentum.average, average)
@@ -111,7 +108,7 @@ def test_the_largest_default_weight_converges_at_every_curvature_where_the_plain
     for update in range(3000):
         momentum.set_weight(7.0, update)
         direction = x.clone()
-        momentum.extend_(direction, slice(None))
+        momentum.extend_(direction, momentum.blend, torch.tensor(True))
         x = (x - steps * direction).clamp(-1e6, 1e6)
     assert (x.abs() < 1e-3).tolist() == [True] * 6 + [False]
 

@@ -17,6 +17,7 @@ from gala.spec.mode import ModeFacts, choose_mode
 from gala_worker.algorithms.ppo.rolling import RollingUpdate
 from gala_worker.algorithms.ppo.rule import PPO
 from gala_worker.algorithms.ppo.window import split_rollout
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.environments import Transition
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
@@ -59,7 +60,7 @@ def measure(simulators, length, steps, policy=(), **hyperparameters):
         choose_mode(spec, ModeFacts()).mode,
         make_policy(Probes.observation_space, Probes.action_space, spec.policy, seed=1),
     )
-    ppo = PPO(network, FlatState(network, network.gossiped_buffers()), spec.hyperparameters, compute_type=torch.float32)
+    ppo = PPO(network, FlatState(network, network.gossiped_buffers()), spec.hyperparameters, CpuBackend())
     options = {"clip_rewards": False, "compute_type": torch.float32, "seed": 1}
     collector = build_collector(simulators, network, rollout_length=length, record=True, **options)
     ppo.set_batch(mode.batch, collector)

@@ -13,14 +13,14 @@ import numpy as np
 import pytest
 import torch
 
-from collectors import build_collector
+from collectors import backend_of, build_collector
 from gala.formats.mode import Batch
 from gala.spec import Environment, Hyperparameters, Policy
+from gala_worker.algorithms.ppo import gradient as ppo_gradient
 from gala_worker.algorithms.ppo.rolling import RollingUpdate
 from gala_worker.algorithms.ppo.rule import PPO
 from gala_worker.algorithms.ppo.sequences import draw_minibatches
 from gala_worker.algorithms.ppo.window import Contents
-from gala_worker.algorithms.updates import torch_gradient
 from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.model import make_policy
@@ -64,8 +64,8 @@ def start(memory, order, *, crash_rate=0.0, device="cpu", **settings):
             spec = Policy(memory=memory, hidden_sizes=(4,), normalize_observations=False, initialization="torch")
             policy = make_policy(simulators.observation_space, simulators.action_space, spec, seed=1).to(device)
             hyper = Hyperparameters(rollout_length=8, epochs=2, minibatches=4, discount=DISCOUNT, **settings)
-            ppo = PPO(policy, FlatState(policy, policy.gossiped_buffers()), hyper, compute_type=torch.float32)
-            ppo.optimizer = mock.Mock(finish_steps=lambda: [1.0])
+            ppo = PPO(policy, FlatState(policy, policy.gossiped_buffers()), hyper, backend_of(policy))
+            ppo.optimizer = mock.Mock(step=lambda *arguments, **options: 1.0)
             options = {"clip_rewards": False, "compute_type": torch.float32, "seed": 1, "record": True}
             collector = build_collector(simulators, policy, rollout_length=8, discount=DISCOUNT, **options)
             yield SimpleNamespace(ppo=ppo, hyper=hyper, collector=collector, oracle=Oracle(policy, simulators, Diary))
@@ -111,7 +111,7 @@ class Oracle:
 
 def roll(learner, updates, *, independent):
     """Make rolling updates, and check every replayed step."""
-    gradient, replay = learner.ppo.gradient, torch_gradient.replay_steps
+    gradient, replay = learner.ppo.gradient, ppo_gradient.replay_steps
 
     def checked(policy, recording, chosen, compute_type):
         result, rollout = replay(policy, recording, chosen, compute_type), gradient._rollout
@@ -120,7 +120,7 @@ def roll(learner, updates, *, independent):
         return result
 
     rolling = RollingUpdate(learner.ppo, learner.hyper, learner.collector)
-    with mock.patch.object(torch_gradient, "replay_steps", checked):
+    with mock.patch.object(ppo_gradient, "replay_steps", checked):
         for _ in range(updates):
             assert float(rolling.update(NO_RING, 0.0, independent=independent).details["approxKl"]) < 1e-6
 
@@ -155,7 +155,7 @@ def test_the_state_survives_a_change_between_the_window_and_whole_rollouts(memor
     with start(MEMORIES[memory], 0) as learner:
         for _ in range(2):
             rollout, before = learner.collector.collect(), learner.oracle.steps
-            parameters, values = torch_gradient.replay(learner.ppo.policy, rollout, slice(None), torch.float32)
+            parameters, values = ppo_gradient.replay(learner.ppo.policy, rollout, slice(None), torch.float32)
             learner.oracle.check(rollout, torch.arange(40), parameters.flatten(0, 1), values.flatten())
             assert learner.oracle.steps == before + 40
             roll(learner, 1, independent=independent)

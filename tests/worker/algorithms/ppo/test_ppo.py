@@ -29,6 +29,7 @@ from gala_worker.algorithms.updates.losses import (
     normalise_advantages,
 )
 from gala_worker.algorithms.updates.returns import compute_targets
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.environments import make_simulators
 from gala_worker.model import PolicyNetwork, make_policy
 from gala_worker.model.batch import forward_batch
@@ -157,7 +158,7 @@ class Learner:
             seed=1,
         )
         self.flat = FlatState(self.policy, self.policy.gossiped_buffers())
-        self.ppo = PPO(self.policy, self.flat, self.hyper, compute_type=torch.float32)
+        self.ppo = PPO(self.policy, self.flat, self.hyper, CpuBackend())
         self.collector = build_collector(
             self.simulators,
             self.policy,

@@ -8,6 +8,7 @@ import types
 import pytest
 import torch
 
+from collectors import collect_segment
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.ppo.rate_factor import MAX_RATE_FACTOR, adapt_rate_factor, choose_nominal_factor
 from gala_worker.algorithms.ppo.rolling import RollingUpdate
@@ -60,7 +61,7 @@ class Roller(Learner):
         differentiate = self.rule.gradient.differentiate
 
         def watched(chosen, *rest):
-            observe(self.rolling._loaded.rollout, chosen)
+            observe(self.rolling._loaded.rollout, chosen.indices)
             return differentiate(chosen, *rest)
 
         self.rule.gradient.differentiate = watched
@@ -80,7 +81,7 @@ def test_the_window_holds_what_one_rollout_of_its_last_steps_would(plain):
     collector, end = learner.collector, 0
     window = Window(learner.hyper, len(collector.observations))
     for length in split_rollout(learner.hyper) * 8:
-        segment = collector.collect_segment(window.next_rows, lambda rows, steps: None, independent=False)
+        segment = collect_segment(collector, window.next_rows, independent=False)
         (held, samples, _), end = window.append(segment), end + length
         start = max(0, end - 7)
         assert samples.tolist() == list(range((end - start) * len(collector.observations)))
@@ -233,8 +234,8 @@ def test_no_step_starts_beyond_the_target_kl():
     limited, free = Roller(target_kl=1e-5, learning_rate=0.01), Roller(learning_rate=0.01)
     taken, descend = [], limited.rule.descend
 
-    def watched(minibatches, state):
-        goes_on = descend(minibatches, state)
+    def watched(minibatches, state, guidance):
+        goes_on = descend(minibatches, state, guidance)
         taken.append((goes_on, float(state.terms[-1].kl)))
         return goes_on
 

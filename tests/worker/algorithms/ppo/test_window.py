@@ -8,7 +8,7 @@ import pytest
 import torch
 from gymnasium import spaces
 
-from collectors import build_collector
+from collectors import backend_of, build_collector, collect_segment
 from gala.errors import SimulatorError
 from gala.spec import Environment, Hyperparameters, Policy
 from gala_worker.algorithms.ppo.credit import CreditGuard
@@ -21,7 +21,7 @@ from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Hooks, RolloutInterrupted
-from gala_worker.rollout.actors import TorchActor
+from gala_worker.rollout.actors import Actor
 from gpu_process import on_fake_gpu
 from random_learner import NO_RING
 
@@ -51,7 +51,7 @@ class Trainer:
         self.policy = make_policy(*spaces, Policy(**policy), seed=1).to(device)
         self.flat = FlatState(self.policy, self.policy.gossiped_buffers())
         self.hyper = hyper = Hyperparameters(**{"rollout_length": 8, "minibatches": 2, "gae_lambda": 0.5} | settings)
-        self.ppo = PPO(self.policy, self.flat, hyper, compute_type=torch.float32)
+        self.ppo = PPO(self.policy, self.flat, hyper, backend_of(self.policy))
         self.collector = build_collector(
             self.simulators,
             self.policy,
@@ -82,7 +82,7 @@ def check_columns(policy, device="cpu"):
     with Trainer("Clock", 4, **options) as trainer:
         window, made, views = Window(trainer.hyper.model_copy(update={"discount": 0.0}), 4), np.zeros(4, int), set()
         while made.min() < 12 or made.max() < made.min() + 8:
-            segment = trainer.collector.collect_segment(10, lambda rows, steps: None, independent=True)
+            segment = collect_segment(trainer.collector, 10, independent=True)
             made += segment.lengths
             held, samples, _ = window.append(segment)
             observations, rewards, actions, valid, ended, samples = (
@@ -136,8 +136,7 @@ def test_independent_simulators_do_so_on_a_gpu():
 @on_fake_gpu
 def test_acting_on_a_gpu_uses_few_batch_sizes():
     policy = make_policy(spaces.Box(-1, 1, (3,)), spaces.Box(-1, 1, (1,)), Policy(**RAW), seed=1).to("cuda")
-    options = {"num_simulators": 12, "compute_type": torch.float32, "steps_on_device": False}
-    actor, sizes = TorchActor(policy, None, torch.Generator("cuda"), **options), set()
+    actor, sizes = Actor(policy, backend_of(policy), torch.Generator("cuda"), num_simulators=12), set()
     observations, starts = torch.rand(12, 3).cuda(), np.zeros(12, bool)
     policy.trunk.register_forward_pre_hook(lambda module, inputs: sizes.add(len(inputs[0])))
     actor.begin(is_fixed=False)
@@ -173,9 +172,9 @@ def test_each_simulator_keeps_its_state_dependent_noise_for_its_own_steps():
     with Trainer("Aim", 2, policy=RAW | exploration) as trainer:
         parameters, generator = trainer.policy(torch.ones(1, 1)).parameters, torch.Generator()
         order = [0, 1, 0, 0, 0, 0, 1, 0, 1, 1]
-        actions = [
-            float(trainer.policy.actions.sample_rows(parameters, np.array([row]), 2, generator)) for row in order
-        ]
+        distribution = trainer.policy.actions
+        noises = (distribution.advance_noise(np.array([row]), 2, generator) for row in order)
+        actions = [float(distribution.sample_with(parameters, noise, generator)) for noise in noises]
     for row, changes in ((0, [False, False, True, False, False]), (1, [False, False, True])):
         assert (
             np.diff([action for action, each in zip(actions, order, strict=True) if each == row]) != 0

@@ -10,17 +10,17 @@ import torch
 from gymnasium import spaces
 
 from gala.spec import Policy
-from gala_worker.backends.cpu.cache.rollout import ActivationCache
+from gala_worker.backends.cpu.actors import NumpyForward, make_forward
 from gala_worker.backends.cpu.numpy_mlp import is_supported, multiply
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.packing import MaskedSpace
-from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model import PolicyNetwork, make_policy
 from gala_worker.model.flat import FlatState
 
 VECTOR = spaces.Box(-1, 1, (4,), np.float32)
 
 
-def make(space: spaces.Box = VECTOR, **settings: Any) -> ActorCritic:
+def make(space: spaces.Box = VECTOR, **settings: Any) -> PolicyNetwork:
     return make_policy(space, spaces.Discrete(3), Policy(**settings), seed=1)
 
 
@@ -45,25 +45,23 @@ def test_a_dict_with_small_images_runs_in_numpy(masked: bool) -> None:
     policy = make(adapter.observation_space, network="mlp")
     rows = torch.from_numpy(adapter.convert_input([space.sample() for _ in range(5)], [1, 0, 1] if masked else None)[0])
     policy.observe(rows)
-    (cache := ActivationCache(policy, 1, 5)).begin()
-    assert cache.numpy_mlp is not None
-    torch.testing.assert_close(cache.act(rows, torch.ones(5, dtype=torch.bool)).parameters, policy(rows).parameters)
+    forward = make_forward(policy, 5)
+    assert isinstance(forward, NumpyForward)
+    torch.testing.assert_close(forward.act(rows, torch.ones(5, dtype=torch.bool)).parameters, policy(rows).parameters)
 
 
 def test_acting_follows_parameters_and_statistics_that_are_moved_or_changed() -> None:
     space = MaskedSpace(VECTOR, 3)
     policy = make(space)
-    cache = ActivationCache(policy, 1, 2)
-    assert cache.numpy_mlp is not None
+    forward = make_forward(policy, 2)
+    assert isinstance(forward, NumpyForward)
     vectors = np.array([[0.5, -1, 0, 1], [-40, 0, 0.2, 40]], np.float32)  # the second is clipped
     observations = torch.from_numpy(space.join(vectors, np.array([[True, False, True], [True, True, True]])))
     flat = FlatState(policy, policy.gossiped_buffers())
     for _ in range(2):
         flat.vector.add_(0.03)
-        cache.begin()
-        acted = cache.act(observations, torch.ones(2, dtype=torch.bool)).parameters
+        acted = forward.act(observations, torch.ones(2, dtype=torch.bool)).parameters
         torch.testing.assert_close(acted, policy(observations).parameters)
-        torch.testing.assert_close(acted, cache.replay().parameters[0])
 
 
 @pytest.mark.parametrize(

@@ -17,6 +17,7 @@ from safetensors.torch import load_file
 from gala.errors import UsageError
 from gala.plan import RunPlan
 from gala_worker.algorithms.a2c.rule import A2C
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.baselines.allreduce.a2c import CHECK_EVERY_UPDATES
 from gala_worker.system.network.loop_thread import LoopThread
 from ports import free_ports
@@ -61,7 +62,7 @@ def test_two_ranks_make_the_update_of_one_worker_with_twice_the_simulators(
     two = [ranks(run, 0), ranks(run, 1)]
     agent = Agent(run, simulators=2 * SIMULATORS)
     flat = agent.flat
-    single = A2C(agent.policy, flat, run.spec.hyperparameters)
+    single = A2C(agent.policy, flat, run.spec.hyperparameters, CpuBackend())
     collector = agent.collector(seed=0)
     start = flat.vector.clone()
     steps = 0
@@ -112,7 +113,7 @@ def test_one_rank_needs_no_group_and_makes_the_updates_of_a2c(ranks: Callable[..
     alone = ranks(run, 0)
     agent = Agent(run)
     flat = agent.flat
-    single = A2C(agent.policy, flat, run.spec.hyperparameters)
+    single = A2C(agent.policy, flat, run.spec.hyperparameters, CpuBackend())
     collector = agent.collector(seed=0)
     for update in range(20):
         single.update(collector.collect(), 0.0, measure_update=update % 20 == 0)

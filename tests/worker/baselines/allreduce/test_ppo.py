@@ -12,6 +12,7 @@ import torch
 
 from gala.plan import RunPlan
 from gala_worker.algorithms.ppo.rule import PPO
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.system.network.loop_thread import LoopThread
 from ports import free_ports
 from ranks import Agent
@@ -52,7 +53,7 @@ def test_two_ranks_make_the_update_of_one_worker_with_twice_the_simulators(ranks
     run = make_plan(free_ports(2), algorithm="PPO", normalise=False, **hyper)
     two = [ranks(run, 0), ranks(run, 1)]
     agent = Agent(run, simulators=2 * SIMULATORS)
-    single = PPO(agent.policy, agent.flat, run.spec.hyperparameters, compute_type=torch.float32)
+    single = PPO(agent.policy, agent.flat, run.spec.hyperparameters, CpuBackend())
     collector, start, is_unequal = agent.collector(seed=0, record=True), agent.flat.vector.clone(), False
     for update in range(1, 5):
         rollout = collector.collect()
@@ -116,9 +117,7 @@ def test_a_rank_that_fails_between_two_minibatches_rejoins(ranks):
 def test_one_rank_needs_no_group_and_records_its_gradient(ranks, tmp_path):
     run = make_plan(free_ports(1), algorithm="PPO", snapshots=1, rolloutLength=8)
     rank, agent = ranks(run, 0), Agent(run)
-    single = PPO(
-        agent.policy, agent.flat, run.spec.hyperparameters, compute_type=torch.float32, seed=run.learner(0).seed
-    )
+    single = PPO(agent.policy, agent.flat, run.spec.hyperparameters, CpuBackend(), seed=run.learner(0).seed)
     single.update(agent.collector(seed=0, record=True).collect(), 0.0)
     rank.train(1)
     agent.close()

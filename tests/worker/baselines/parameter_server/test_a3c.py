@@ -14,6 +14,7 @@ from gala.plan import Address, plan
 from gala.spec import parse
 from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.algorithms.optimizers.rmsprop import SQUARE_AVERAGE
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.baselines.parameter_server.a3c_payload import PayloadLayout
 from gala_worker.checkpointing.state import Counters, capture, restore
 from gala_worker.system.network.loop_thread import LoopThread
@@ -95,7 +96,7 @@ def test_one_actor_that_waits_for_each_application_makes_the_updates_of_plain_a2
     agent = made.agent()
     flat = agent.flat
     plain, collector, steps = (
-        A2C(agent.policy, flat, made.plan.spec.hyperparameters),
+        A2C(agent.policy, flat, made.plan.spec.hyperparameters, CpuBackend()),
         agent.collector(actor.setup.me.seed),
         0,
     )

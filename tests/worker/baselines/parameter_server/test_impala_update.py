@@ -14,6 +14,7 @@ from torch import Tensor
 from collectors import build_collector
 from gala.spec import Environment, Hyperparameters, Policy
 from gala_worker.algorithms.a2c.rule import A2C
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, RolloutBatch, RolloutLayout
 from gala_worker.baselines.parameter_server.impala_update import Impala
 from gala_worker.environments import Simulators, Transition, make_simulators
@@ -110,12 +111,12 @@ def test_on_policy_data_gives_the_a2c_update(kind: str, reduction: str) -> None:
 
     policy, flat, rollout = acted(record=False)
     assert not rollout.valid.all()
-    expected = A2C(policy, flat, hyper).update(rollout, 0.25, measure_update=True)
+    expected = A2C(policy, flat, hyper, CpuBackend()).update(rollout, 0.25, measure_update=True)
     a2c, gradient = flat.trainable, flat.gradient
     policy, flat, recorded = acted(record=True)
     assert torch.equal(recorded.actions, rollout.actions)
     start = flat.trainable.clone()
-    update = Impala(policy, flat, hyper, torch.float32).update(
+    update = Impala(policy, flat, hyper, CpuBackend()).update(
         RolloutBatch.from_rollout(recorded), 0.25, measure_update=True
     )
     scale = float(gradient.abs().max())
@@ -129,7 +130,7 @@ def test_on_policy_data_gives_the_a2c_update(kind: str, reduction: str) -> None:
 
 def gradient_of(policy: PolicyNetwork, flat: FlatState, batch: RolloutBatch, **hyper: Any) -> Tensor:
     start = flat.vector.clone()
-    Impala(policy, flat, Hyperparameters(**HYPER | hyper), torch.float32).update(batch, 0.0)
+    Impala(policy, flat, Hyperparameters(**HYPER | hyper), CpuBackend()).update(batch, 0.0)
     flat.vector.copy_(start)
     return flat.gradient.clone()
 
@@ -183,7 +184,7 @@ def test_the_observation_statistics_include_only_valid_observations() -> None:
     policy, flat, batch = pole()
     valid = torch.rand(T, B) < 0.5
     chosen = batch.observations[:T][valid]
-    Impala(policy, flat, Hyperparameters(**HYPER), torch.float32).update(batch._replace(valid=valid), 0.0)
+    Impala(policy, flat, Hyperparameters(**HYPER), CpuBackend()).update(batch._replace(valid=valid), 0.0)
     assert policy.normalisation is not None
     assert float(policy.normalisation.count) == len(chosen)
     torch.testing.assert_close(policy.normalisation.mean, chosen.mean(0), rtol=1e-4, atol=1e-6)
@@ -193,7 +194,7 @@ def test_a_batch_whose_gradient_is_not_finite_changes_neither_parameters_nor_sta
     policy, flat, batch = pole()
     before = flat.vector.clone()
     corrupted = batch._replace(rewards=torch.full_like(batch.rewards, math.inf))
-    assert Impala(policy, flat, Hyperparameters(**HYPER), torch.float32).update(corrupted, 0.0).is_skipped
+    assert Impala(policy, flat, Hyperparameters(**HYPER), CpuBackend()).update(corrupted, 0.0).is_skipped
     assert torch.equal(flat.vector, before)
 
 
@@ -215,7 +216,7 @@ def test_images_are_learned_from_in_bfloat16_in_about_the_same_direction() -> No
     gradients = []
     for compute_type in (torch.float32, torch.bfloat16):
         start = flat.vector.clone()
-        Impala(policy, flat, Hyperparameters(**HYPER), compute_type).update(batch, 0.0)
+        Impala(policy, flat, Hyperparameters(**HYPER), CpuBackend(compute_type)).update(batch, 0.0)
         flat.vector.copy_(start)
         gradients.append(flat.gradient.clone())
     assert torch.cosine_similarity(*gradients, dim=0) > 0.99
@@ -257,5 +258,5 @@ def test_the_largest_allowed_values_do_not_overflow_a_large_batch(actions: gymna
     layout = RolloutLayout(steps, simulators, VECTOR, policy.actions, state_size=policy.memory.hidden_size)
     assert layout.inspect(b"".join(layout.encode(batch))) is None
     hyper = Hyperparameters(**HYPER, loss_reduction="sum")
-    assert not Impala(policy, flat, hyper, torch.float32).update(batch, 0.0).is_skipped
+    assert not Impala(policy, flat, hyper, CpuBackend()).update(batch, 0.0).is_skipped
     assert flat.vector.isfinite().all()

@@ -19,6 +19,7 @@ from gala.spec import Environment, Hyperparameters, Policy, parse
 from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.algorithms.base import Algorithm
 from gala_worker.algorithms.ppo.rule import PPO
+from gala_worker.backends.cpu.backend import CpuBackend
 from gala_worker.baselines.parameter_server import a3c, impala
 from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, RolloutBatch, RolloutLayout
 from gala_worker.baselines.parameter_server.impala_update import Impala
@@ -72,7 +73,7 @@ class LocalLearner:
         hyperparameters = Hyperparameters(gae_lambda=0.95 if algorithm == "GALA-PPO" else None)
         learns = self.policy, self.flat, hyperparameters
         if algorithm == "GALA-A2C":
-            self.learner: Any = A2C(*learns)
+            self.learner: Any = A2C(*learns, CpuBackend())
         else:
             self.learner = (PPO if algorithm == "GALA-PPO" else Impala)(*learns, compute_type=torch.float32)
         self.learns_from: Learn = RolloutBatch.from_rollout if algorithm == "IMPALA" else lambda rollout: rollout
