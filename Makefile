@@ -112,6 +112,9 @@ test-gpu: $(VENV)/installed-run ## train short rings on this machine's GPU, and 
 	$(BIN)/python -m gala_worker.gpu_check
 	$(if $(wildcard $(BIN)/pytest),$(BIN)/pytest -m gpu)
 
+benchmark-gpu: $(VENV)/installed-run ## time GALA and its installed peers on this machine's GPU; BENCHMARK_OPTIONS=--help lists the options
+	$(BIN)/python benchmarks/gpu/gpu_table.py $(BENCHMARK_OPTIONS)
+
 check: $(VENV)/installed-dev ## formatting, lint, types, layering
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
@@ -137,7 +140,7 @@ lock: | $(BIN)/python ## write the images' lock files in locks/; LOCK_OPTIONS=--
 	PATH="$(abspath $(VENV)/uv/bin):$$PATH" TORCH="$(TORCH)" locks/update.sh $(LOCK_OPTIONS)
 
 # In a separate environment: it needs NumPy 1, Gymnasium 0.29 and an EnvPool that has no wheel for a later Python.
-sample-factory: | $(BIN)/python ## install Sample Factory for benchmarks/speed/throughput.py; needs python3.11
+sample-factory: | $(BIN)/python ## install Sample Factory for benchmarks/speed/throughput.py and benchmark-gpu; needs python3.11
 	python3.11 -m venv $(VENV)/sample-factory
 	$(VENV)/sample-factory/bin/python -m pip install --quiet sample-factory==2.1.1 envpool==0.8.4 'shimmy<2'
 
@@ -174,4 +177,4 @@ test-cluster: $(VENV)/installed-integrations ## run the tests on real Kubernetes
 clean: ## remove the virtual environment and caches (runs/ stays)
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 
-.PHONY: help install install-dev install-integrations install-browser install-slurm run paper test test-quick test-slow test-long test-changed test-rest test-all test-local test-gpu check docs format proto lock sample-factory manifests cluster-up cluster-down images deploy test-cluster clean
+.PHONY: help install install-dev install-integrations install-browser install-slurm run paper test test-quick test-slow test-long test-changed test-rest test-all test-local test-gpu benchmark-gpu check docs format proto lock sample-factory manifests cluster-up cluster-down images deploy test-cluster clean

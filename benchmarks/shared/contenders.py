@@ -1,4 +1,4 @@
-"""Starting, freezing and reading the programs that `throughput` and `algorithms` compare.
+"""Starting, freezing and reading the programs that `throughput`, `algorithms` and `gpu_table` compare.
 
 A contender is a training run, or a bare loop of part of its work. Each writes records in the format of a learner's
 `metrics.jsonl`, so it is never polled while it works, and it can be frozen while another contender runs.
@@ -16,7 +16,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -48,11 +48,12 @@ Prepare = Callable[[Path], LaunchPlan]
 """Builds a contender's `LaunchPlan`, given an empty working folder."""
 
 
-def prepare_run(spec: str, *, learners: int, example: str | None = None) -> Prepare:
+def prepare_run(spec: str, *, learners: int, example: str | None = None, fields: Sequence[str] = ()) -> Prepare:
     """Return a contender that runs `spec` with `gala run`. The run's name must be `throughput`.
 
     Args:
         example: a file in examples/ that becomes the run's `spec.code`.
+        fields: arguments of `--set`.
     """
 
     def prepare(folder: Path) -> LaunchPlan:
@@ -62,7 +63,8 @@ def prepare_run(spec: str, *, learners: int, example: str | None = None) -> Prep
             (folder / "code").mkdir()
             shutil.copy(BENCHMARKS.parent / "examples" / example, folder / "code")
         records = [folder / "throughput" / f"learner-{rank}" / "metrics.jsonl" for rank in range(learners)]
-        return LaunchPlan([[sys.executable, "-P", "-m", "gala", "run", str(file), "--output", str(folder)]], records)
+        command = [sys.executable, "-P", "-m", "gala", "run", str(file), "--output", str(folder)]
+        return LaunchPlan([[*command, *(f"--set={each}" for each in fields)]], records)
 
     return prepare
 
@@ -128,9 +130,12 @@ class Contender:
 
     def check_running(self, deadline: float = math.inf) -> None:
         """Exit with the contender's log if one of its processes has exited, or the monotonic `deadline` has passed."""
-        codes = [process.poll() for process in self._processes]
-        if time.monotonic() >= deadline or any(code is not None for code in codes):
+        if (codes := self.list_exit_codes()) or time.monotonic() >= deadline:
             raise SystemExit(f"{self._log.read_text()}\nthe contender makes no progress; exit codes: {codes}")
+
+    def list_exit_codes(self) -> list[int]:
+        """Return the codes of the commands that have exited."""
+        return [code for process in self._processes if (code := process.poll()) is not None]
 
     def freeze(self) -> None:
         """Suspend all processes."""

@@ -18,10 +18,10 @@ class Recorder:
         self._file = file.open("a", buffering=1)
         self._next = 0.0
 
-    def record(self, steps: int) -> None:
+    def record(self, steps: int, **more: float | None) -> None:
         """Record the total step count, unless the last record is under `PERIOD_SECONDS` old. Call it often."""
         now = time.monotonic()
         if now >= self._next:
             self._next = now + PERIOD_SECONDS
-            record = {"kind": "train", "time": time.time(), "steps": steps, "globalSteps": steps}
+            record = {"kind": "train", "time": time.time(), "steps": steps, "globalSteps": steps, **more}
             self._file.write(json.dumps(record) + "\n")

@@ -1,8 +1,9 @@
 """Run rsl_rl's PPO on one learner's share of the batched workload of `throughput`.
 
-    python benchmarks/speed/rsl_rl_ppo.py [--records FILE]
+    python benchmarks/speed/rsl_rl_ppo.py [--device cuda] [--simulators N] [--compile] [--records FILE]
 
-Trains with one compute thread, as a GALA learner does, and without a logger, until it is interrupted.
+Trains with one compute thread, as a GALA learner does, and without a logger, until it is interrupted. The
+sizes of the network, the rollout and the update are those of Isaac Lab's AnymalDFlatPPORunnerCfg.
 """
 
 from __future__ import annotations
@@ -25,12 +26,10 @@ DRONES: Final = Path(__file__).resolve().parents[2] / "examples" / "drones.py"
 class Scene:
     """The template's environment with the interface of rsl_rl's `VecEnv`."""
 
-    device = "cpu"
-
-    def __init__(self, recorder: Recorder) -> None:
-        self.num_envs, self.num_actions = BATCHED_SETTINGS["simulators"], BATCHED_SETTINGS["dimensions"]
+    def __init__(self, recorder: Recorder, simulators: int, device: str) -> None:
+        self.num_envs, self.num_actions, self.device = simulators, BATCHED_SETTINGS["dimensions"], device
         self.cfg: dict[str, Any] = {}
-        self._env = runpy.run_path(str(DRONES))["Drones"](self.num_envs, self.num_actions)
+        self._env = runpy.run_path(str(DRONES))["Drones"](self.num_envs, self.num_actions, device)
         self._recorder, self._steps = recorder, 0
 
     def get_observations(self) -> Any:
@@ -50,8 +49,13 @@ class Scene:
 def main() -> None:
     """Train until interrupted."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--device", choices=["cpu", "cuda"], default="cpu")
+    parser.add_argument("--simulators", type=int, default=BATCHED_SETTINGS["simulators"])
+    parser.add_argument("--compile", action="store_true")
     parser.add_argument("--records", type=Path, default=Path("/dev/stdout"))
-    scene = Scene(Recorder(parser.parse_args().records))
+    options = parser.parse_args()
+    scene = Scene(Recorder(options.records), options.simulators, options.device)
+    torch.backends.cuda.matmul.allow_tf32 = True  # as Isaac Lab's training script does
     torch.set_num_threads(1)
     torch.set_flush_denormal(True)
     model = {
@@ -62,6 +66,7 @@ def main() -> None:
     }
     settings = {
         "num_steps_per_env": BATCHED_SETTINGS["rollout"],
+        "torch_compile_mode": "default" if options.compile else None,
         "obs_groups": {"actor": ["policy"], "critic": ["policy"]},
         "actor": model | {"distribution_cfg": {"class_name": "GaussianDistribution", "std_type": "log"}},
         "critic": model,
@@ -74,7 +79,7 @@ def main() -> None:
         },
     }
     with contextlib.suppress(KeyboardInterrupt):
-        OnPolicyRunner(scene, settings, log_dir=None).learn(10**9)
+        OnPolicyRunner(scene, settings, log_dir=None, device=options.device).learn(10**9)
 
 
 if __name__ == "__main__":

@@ -2,9 +2,14 @@
 
     make sample-factory
     .venv/sample-factory/bin/python benchmarks/speed/sample_factory_appo.py {serial,asynchronous} [--precision P]
+    .venv/sample-factory/bin/python benchmarks/speed/sample_factory_appo.py published [--device cuda]
 
 Trains Pong in 32 simulators with the nature-32 network and rollouts of 32 steps, until it is interrupted. Sample
 Factory needs NumPy 1 and Gymnasium 0.29, hence the separate environment.
+
+"published" has the network and the four workers of 64 simulators of its package's sf_examples/envpool/atari instead,
+with the batch that its author gives for the highest rate on Atari: github.com/alex-petrenko/sample-factory/issues/51.
+On a CPU it has one worker of 8 simulators, and a small batch.
 """
 
 from __future__ import annotations
@@ -28,7 +33,6 @@ SIMULATORS: Final = 32
 FEATURES: Final = 512
 SETTINGS: Final = {
     "env": "atari_pong",
-    "device": "cpu",
     "rollout": 32,
     "num_epochs": 1,
     "batch_size": 256,
@@ -38,6 +42,8 @@ SETTINGS: Final = {
     "set_workers_cpu_affinity": False,
     "heartbeat_reporting_interval": 10**6,  # a frozen contender sends no heartbeats
 }
+PUBLISHED: Final = {"batch_size": 6144, "num_batches_per_epoch": 1}
+SMALL: Final = {"num_workers": 1, "env_agents": 8, "batch_size": 64}
 
 
 class Nature32(Encoder):
@@ -74,24 +80,27 @@ class RecordObserver(AlgoObserver):
 def main() -> None:
     """Train until interrupted."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("mode", choices=["serial", "asynchronous"], help="one process, or one for each component")
+    parser.add_argument("mode", choices=["serial", "asynchronous", "published"], help="serial: in one process")
+    parser.add_argument("--device", choices=["cpu", "cuda"], default="cpu")
     parser.add_argument("--precision", choices=["bfloat16", "float32"], default="bfloat16")
     parser.add_argument("--records", type=Path, default=Path("/dev/stdout"))
     options = parser.parse_args()
     register_atari_components()
-    global_model_factory().register_encoder_factory(
-        functools.partial(Nature32, bfloat16=options.precision == "bfloat16")
-    )
-    is_serial = options.mode == "serial"
-    workers = 1 if is_serial else 2  # while one worker waits for its actions, the other steps
-    with tempfile.TemporaryDirectory() as folder:
-        settings = SETTINGS | {
-            "train_dir": folder,
+    if options.mode == "published":
+        sizes = SMALL if options.device == "cpu" else PUBLISHED
+    else:
+        encoder = functools.partial(Nature32, bfloat16=options.precision == "bfloat16")
+        global_model_factory().register_encoder_factory(encoder)
+        is_serial = options.mode == "serial"
+        workers = 1 if is_serial else 2  # while one worker waits for its actions, the other steps
+        sizes = {
             "serial_mode": is_serial,
             "async_rl": not is_serial,
             "num_workers": workers,
             "env_agents": SIMULATORS // workers,
         }
+    with tempfile.TemporaryDirectory() as folder:
+        settings = SETTINGS | sizes | {"train_dir": folder, "device": "gpu" if options.device == "cuda" else "cpu"}
         _, runner = make_runner(parse_atari_args([f"--{name}={value}" for name, value in settings.items()]))
         runner.register_observer(RecordObserver(Recorder(options.records)))
         runner.init()
