@@ -1,8 +1,8 @@
 """A stand-in for NCCL on top of `fake_cuda`: each process has a separate GPU, and gloo carries the collectives.
 
-It injects one fault: rank 1 dies during its first initialisation. Its peer then behaves as in NCCL. A blocking
-communicator hangs for ever (NVIDIA/nccl#289); a non-blocking one raises from its first collective, after
-TORCH_NCCL_NONBLOCKING_TIMEOUT.
+It models torch 2.16, whose constructor connects. It injects one fault: rank 1 dies during its first initialisation. Its
+peer then behaves as in NCCL. A blocking communicator hangs for ever (NVIDIA/nccl#289); a non-blocking one is aborted
+after the timeout of its options, and the constructor raises.
 """
 
 from __future__ import annotations
@@ -29,11 +29,10 @@ class FakeProcessGroupNCCL:
         def __init__(self):
             self.config = SimpleNamespace(blocking=1)
 
-    def __init__(self, store, index, size, options):
+    def __init__(self, store, index, size, options, device_id=None):
+        assert device_id is not None, "torch would take the GPU with the rank's number"
+        assert threading.current_thread() is not threading.main_thread(), "NCCL blocks the learner thread"
         self._store, self._index, self._size, self._options = store, index, size, options
-        self._gloo = None
-
-    def eager_connect_single_device(self, device):
         if self._index == 1:
             dies = not self.fault_file.exists()
             self._store.set("fate", "dies" if dies else "lives")
@@ -49,12 +48,21 @@ class FakeProcessGroupNCCL:
             trace("nccl: stuck")
             if self._options.config.blocking:
                 threading.Event().wait()
-            return
+            time.sleep(options._timeout.total_seconds())
+            trace(f"nccl: aborted after {options._timeout.seconds} s")
+            raise dist.DistBackendError("Failed to initialize NCCL communicator")
         options = c10d.ProcessGroupGloo._Options()
         options._devices = [c10d.ProcessGroupGloo.create_device(hostname="127.0.0.1", lazy_init=False)]
         options._timeout = self._options._timeout
         self._gloo = c10d.ProcessGroupGloo(self._store, self._index, self._size, options)
         trace("nccl: connected")
+
+    def eager_connect_single_device(self, device):
+        pass
+
+    def set_timeout(self, timeout):
+        self._gloo.set_timeout(timeout)
+        trace(f"nccl: collectives have {timeout.seconds} s")
 
     def allreduce(self, tensors):
         self._check_ready(tensors)
@@ -67,15 +75,10 @@ class FakeProcessGroupNCCL:
             return self._gloo.broadcast(tensors, options)
 
     def abort(self):
-        if self._gloo is None:
-            trace("nccl: aborted while stuck")
+        pass
 
     def _check_ready(self, tensors):
         assert tensors[0].is_cuda, "No backend type associated with device type cpu"
-        if self._gloo is None:
-            assert threading.current_thread() is not threading.main_thread(), "NCCL blocks the learner thread"
-            time.sleep(int(os.environ.get("TORCH_NCCL_NONBLOCKING_TIMEOUT", "1800")))
-            raise dist.DistBackendError("NCCL timeout")
 
 
 def install(fault_file, connect_seconds):
@@ -84,7 +87,7 @@ def install(fault_file, connect_seconds):
 
     process_group.NCCL_CONNECT_SECONDS = connect_seconds
     FakeProcessGroupNCCL.fault_file = Path(fault_file)
-    c10d.ProcessGroupNCCL = FakeProcessGroupNCCL
+    c10d.ProcessGroupNCCL = c10d.ProcessGroupNCCL2 = FakeProcessGroupNCCL
     dist.is_nccl_available = lambda: True
     torch.cuda.get_device_properties = lambda device=None: SimpleNamespace(
         uuid=f"GPU-{os.getpid()}", total_memory=80 * 10**9

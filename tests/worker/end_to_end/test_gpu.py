@@ -106,6 +106,7 @@ def test_a2c_reconnects_after_a_rank_dies_while_nccl_connects(live_run, tmp_path
     status = run.status(0)
     assert (status[worker_status.DEVICE], status[worker_status.GPU_PROBLEM]) == ("cuda:0", "")
     assert_finished_on_cuda(run)
-    assert {"nccl: aborted while stuck", "nccl: connected"} <= set(fake.trace(0))
+    collectives = f"nccl: collectives have {run.plan()['spec']['gossip']['peerTimeoutSeconds']:.0f} s"
+    assert {"nccl: aborted after 5 s", "nccl: connected", collectives} <= set(fake.trace(0))
     assert len(run.events(0, "started")) == 1, "the surviving rank was restarted"
     assert run.events(0, "assembled")[0]["generation"] > 1

@@ -20,11 +20,14 @@ from gala_worker.baselines.allreduce.rendezvous import (
 )
 from gala_worker.system.network.certificate import RunCertificate
 from gala_worker.system.network.loop_thread import LoopThread
+from gala_worker.system.notices import notify
 
 log = logging.getLogger(__name__)
 
 TIMEOUT_FACTOR: Final = 3.0
 """The timeout of a collective is at least this multiple of the slowest rank's rollout time."""
+REPORTED_FAILURES: Final = 3
+"""The failed connections in a row that give a notice. A rank that dies explains fewer."""
 
 
 class GroupBuilder:
@@ -51,6 +54,7 @@ class GroupBuilder:
         self._certificate = certificate
         self._client: RendezvousClient | None = None
         self._pending: PendingGroup | None = None
+        self._failures = 0
         self._server: RendezvousServer | None = None
         if rank == min(plan.ranks):
             self._server = RendezvousServer(loop, plan, rank, certificate)
@@ -80,10 +84,16 @@ class GroupBuilder:
             group = self._pending.result(max(0.0, until - time.monotonic()))
         except GossipError as error:
             log.info("%s; returning to the rendezvous", error)
-            self._pending = None
+            self._pending, self._failures = None, self._failures + 1
+            if self._failures == REPORTED_FAILURES:
+                notify(
+                    f"the learners have failed to connect {self._failures} times in a row, and keep trying: {error}; "
+                    "check that they reach each other on all ports and, on GPUs, read their logs with NCCL_DEBUG=INFO",
+                    topic=__name__,
+                )
             return None
         if group is not None:
-            self._pending = None
+            self._pending, self._failures = None, 0
         return group
 
     def _timeout(self, welcome: RendezvousWelcome) -> float:

@@ -252,21 +252,24 @@ def _connect_nccl(
     # torch's watchdog would end the process when a collective fails, which happens whenever a peer dies.
     os.environ["TORCH_NCCL_ASYNC_ERROR_HANDLING"] = "0"
     # A blocking communicator waits for ever for a rank that dies during initialisation, and cannot be aborted
-    # (NVIDIA/nccl#289). A non-blocking one raises after this timeout.
+    # (NVIDIA/nccl#289). A non-blocking one raises after this timeout or, since torch 2.16, that of its options.
     os.environ["TORCH_NCCL_NONBLOCKING_TIMEOUT"] = str(NCCL_CONNECT_SECONDS)
     # By default NCCL opens connections at their first use, which would block the learner thread.
     os.environ.setdefault("NCCL_RUNTIME_CONNECT", "0")
     torch.cuda.set_device(device)
     options: Any = c10d.ProcessGroupNCCL.Options()
-    options._timeout = timedelta(seconds=timeout)
+    options._timeout = timedelta(seconds=NCCL_CONNECT_SECONDS)
     options.config.blocking = 0
     ranks = [member.rank for member in welcome.members]
-    backend = c10d.ProcessGroupNCCL(store, ranks.index(rank), len(ranks), options)
+    # torch 2.16 connects in the constructor, by default on the GPU with the rank's number.
+    own = [device] if c10d.ProcessGroupNCCL is getattr(c10d, "ProcessGroupNCCL2", None) else []
+    backend: Any = c10d.ProcessGroupNCCL(store, ranks.index(rank), len(ranks), options, *own)
     group = ProcessGroup(welcome, rank, backend, device, timeout)
     try:
         backend.eager_connect_single_device(device)
         # The first collective blocks until initialisation is complete, so it must not run on the learner thread.
         group.all_reduce(torch.zeros(1, device=device)).wait(math.inf)
+        backend.set_timeout(timedelta(seconds=timeout))
     except BaseException:
         group.leave()
         raise
