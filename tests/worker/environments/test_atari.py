@@ -325,6 +325,11 @@ def test_continuous_actions_are_clipped_to_their_bounds(make: Make) -> None:
     assert not np.array_equal(last(1.0, np.pi), last(0.0, 0.0))
 
 
+def test_continuous_actions_are_refused_for_a_game_without_fire(make: Make) -> None:
+    with pytest.raises(SimulatorError, match=r"kwargs\.continuous: ALE/Skiing-v5 lacks some actions"):
+        make("Skiing", continuous=True)
+
+
 def test_with_continuous_actions_the_policy_itself_fires_after_a_lost_life(make: Make) -> None:
     simulators = make("Breakout", 2, continuous=True)
     simulators.reset(0)

@@ -90,6 +90,9 @@ class AtariSimulators(WithoutAttributes):
             raise SimulatorError(
                 f"spec.environment.kwargs: {environment.id} does not accept {environment.kwargs}: {reason}"
             ) from error
+        if options.get("continuous") and len(self._env.ale.get_action_set()) < len(ale_py.Action):
+            # ale-py would take an action's number for its index: it plays another one, or hangs.
+            raise SimulatorError(f"spec.environment.kwargs.continuous: {environment.id} lacks some actions; remove it")
         self.num_simulators = num
         self.observation_space: gymnasium.Space[Any]
         self.observation_space, self._observe = _adapt_observations(self._env.single_observation_space.shape or ())
