@@ -1,4 +1,4 @@
-"""examples/cluster/pong.yaml with a pod for each learner, on emulated GPUs: a learner without one must wait."""
+"""examples/cluster/pong.yaml with a pod for each learner, on emulated GPUs, which CUDA cannot use."""
 
 import pytest
 import yaml
@@ -16,7 +16,7 @@ def test_learners_get_a_gpu_each_and_another_waits_while_they_learn(cluster, nam
     assert (run["spec"]["learners"], worker["gpus"], worker.pop("learnersPerPod")) == (4, 1, 4)
     # Small enough for the test's node.
     run["spec"]["learners"] = 2
-    run["spec"]["environment"]["simulators"] = 1
+    run["spec"]["environment"] = {"id": "CartPole-v1", "simulators": 1}  # it needs no CUDA
     worker["resources"] = {"requests": {"cpu": "50m", "memory": "300Mi"}, "limits": {"cpu": "300m", "memory": "2Gi"}}
     namespace.apply(other, run)
     namespace.wait_state("pong", "Running", seconds=400)
@@ -25,6 +25,7 @@ def test_learners_get_a_gpu_each_and_another_waits_while_they_learn(cluster, nam
     for pod in pods.values():
         assert pod["spec"]["containers"][0]["resources"]["limits"]["nvidia.com/gpu"] == "1"
     assert until("pong-0 answers", lambda: namespace.worker_status("pong-0"))["device"] == "cpu", "there is no CUDA"
+    until("the notice", lambda: "GPUNotNeeded" in namespace.status("pong").get("noticeKinds", ()))
     before = namespace.incarnations("pong")
 
     namespace.kubectl("scale", "galarun/pong", "--replicas=3")
@@ -37,3 +38,14 @@ def test_learners_get_a_gpu_each_and_another_waits_while_they_learn(cluster, nam
     after = namespace.incarnations("pong")
     assert {name: after[name] for name in before} == before
     assert namespace.status("pong")["state"] == "Degraded"
+
+
+@pytest.mark.usefixtures("operator")
+@pytest.mark.timeout(600, func_only=True)
+def test_a_run_that_needs_its_gpu_and_cannot_use_it_fails_and_frees_it(namespace):
+    run = yaml.safe_load((PROJECT / "examples/cluster/pong.yaml").read_text())
+    run["spec"]["learners"] = run["spec"]["environment"]["simulators"] = 1
+    run["spec"]["worker"] = {"gpus": 1, "resources": {"requests": {"cpu": "50m", "memory": "300Mi"}}}
+    namespace.apply(run)
+    assert "the pod cannot use its GPU" in namespace.wait_state("pong", "Failed", seconds=400)["message"]
+    assert all(pod["status"]["phase"] == "Failed" for pod in namespace.pods("pong").values())

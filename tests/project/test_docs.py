@@ -125,7 +125,7 @@ def test_the_page_of_the_commands_is_up_to_date() -> None:
 
 def test_the_page_of_the_notices_has_the_table_of_kinds() -> None:
     page = (ROOT / "docs/reference/notices.md").read_text()
-    assert set(re.findall(r"`(General|[A-Z][a-z]+[A-Z]\w+)`", page)) == set(Kind)
+    assert set(re.findall(r"`(General|(?:GPU|[A-Z][a-z]+)[A-Z]\w+)`", page)) == set(Kind)
 
 
 def test_the_source_takes_all_kinds_of_notice_from_the_table() -> None:

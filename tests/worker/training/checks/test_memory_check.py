@@ -163,7 +163,7 @@ def test_a_buffer_must_fit_beside_the_process_into_the_limit_or_else_the_request
     check = memory_check.MemoryCheck(plan(run), 0, CPU)
     check.add_rollout(Box(0, 1, (readings,)), 2)
     check.add_buffer(Box(-1, 1, (1,)), None)
-    check.add_network(torch.nn.Linear(1, 1))
+    check.add_network(torch.nn.Linear(1, 1), CPU)
     assert [bool(re.search(f"bufferSteps: .*{expected}", each)) for each in caplog.messages] == [True] * bool(expected)
 
 
@@ -179,7 +179,7 @@ def test_all_bytes_of_a_stored_step_count(monkeypatch, tmp_path, kind):
         checked = memory_check.MemoryCheck(plan(run), 0, CPU)
         checked.add_rollout(Box(0, 1, (2,)), 2)
         checked.add_buffer(Box(-1, 1, (1,)), tmp_path)
-        checked.add_network(torch.nn.Linear(1, 1))
+        checked.add_network(torch.nn.Linear(1, 1), CPU)
         if kind == "recorded":
             checked.add_recorded(Box(-1, 1, (1,)), 10**6)
 
