@@ -132,7 +132,8 @@ def _synchronise(*_, until=None):
 
 
 def _find_position():
-    return _state.finished[0] + len(_state.uploads), _state.finished[1] + len(_state.downloads)
+    with _lock:  # another thread may be completing copies
+        return _state.finished[0] + len(_state.uploads), _state.finished[1] + len(_state.downloads)
 
 
 def _complete(position):
