@@ -194,6 +194,10 @@ class MemoryTransport:
         """Run the function immediately, since there is only one thread."""
         function()
 
+    def call_aside(self, function: Callable[[], object]) -> None:
+        """Run the function as the next event."""
+        self.network.schedule(0.0, lambda: self.do(function))
+
     def wait(self, condition: threading.Condition, predicate: Callable[[], bool], seconds: float) -> bool:
         """Advance the whole network's virtual time until the predicate holds."""
 

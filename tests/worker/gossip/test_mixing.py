@@ -8,8 +8,12 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gala_worker.gossip.mixing import distance, mix_
+from gala_worker.gossip.mixing import Distance, mix_, sum_squares
 from gala_worker.gossip.push_sum import push_sum_mix_
+
+
+def distance(x, messages):
+    return Distance.from_squares(sum_squares(x, messages).tolist())
 
 
 @pytest.mark.slow

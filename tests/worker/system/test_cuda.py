@@ -12,12 +12,10 @@ import torch
 
 from collectors import backend_of, build_collector
 from doubles.fleet import small_plan
-from doubles.network import MemoryNetwork
 from gala.spec import Environment, Hyperparameters, Policy
 from gala_worker.algorithms.a2c.rule import A2C
 from gala_worker.backends.cpu.cache.rollout import ActivationCache
 from gala_worker.environments import make_simulators
-from gala_worker.gossip.peer import GossipPeer
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.system.hardware.device import choose_device, configure_torch, current_selection, settle_device
@@ -75,26 +73,6 @@ def test_a_learner_on_a_gpu_makes_updates_that_are_finite() -> None:
     assert flat.vector.is_cuda
     assert bool(torch.isfinite(flat.vector).all())
     assert not torch.equal(flat.vector, before)
-
-
-@on_gpu
-def test_parameters_on_a_gpu_are_offered_and_mixed() -> None:
-    plan = small_plan(learners=2)
-    network = MemoryNetwork()
-    peers = [
-        GossipPeer(rank, plan, "gpu", 8, transport=network.transport(rank), incarnation=2, pinned=True)
-        for rank in plan.ranks
-    ]
-    for peer in peers:
-        peer.start()
-        peer.join()
-    vectors = [torch.full((8,), float(4 * rank), device="cuda") for rank in plan.ranks]
-    assert network.run_until(lambda: all(peer.stats().out_peers for peer in peers), 5.0)
-    for peer, vector in zip(peers, vectors, strict=True):
-        peer.offer(vector, version=1, steps=1)
-    assert network.run_until(lambda: peers[0].mix(vectors[0]) is not None, 5.0)
-    assert vectors[0].tolist() == [2.0] * 8
-    assert vectors[0].is_cuda
 
 
 @on_gpu

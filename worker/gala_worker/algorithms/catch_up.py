@@ -26,7 +26,7 @@ class CatchUp:
         self._setup, self._history, self._vector = setup, history, setup.flat.vector.detach()
         self.is_untrained = own_steps < MIN_TRAINED_SHARE * history.total
         """Whether the learner's own state is unfit for the parameters. Its updates are then undone."""
-        self._kept, self._kept_steps = self._vector.to("cpu", copy=True), dict(history.steps)
+        self._kept, self._kept_steps = self._vector.clone(), dict(history.steps)
         self._state: bytes | None = None
         self._ended, self._cancelled = threading.Event(), threading.Event()
 

@@ -40,7 +40,7 @@ class GossipAlgorithm(Algorithm):
             flat.schema.hash,
             flat.schema.num_elements,
             transport=GrpcTransport(setup.loop, tls=setup.tls),
-            pinned=setup.device.type == "cuda",
+            gpu=flat.vector.device if flat.vector.is_cuda else None,
             on_superseded=lambda peer: setup.on_superseded(f"rank {peer} is connected to it"),
             incarnation=incarnation,
             num_parameters=len(flat.trainable),

@@ -8,6 +8,7 @@ queued, and the receiver one ready (or being mixed) and one arriving.
 from __future__ import annotations
 
 import logging
+import math
 import weakref
 from collections.abc import Callable, Container
 from contextlib import suppress
@@ -43,6 +44,21 @@ class ParameterSnapshot:
     history: Progress = field(default_factory=dict)
     """The steps in these parameters, by rank; empty if they are not tracked."""
     retention: float = 0.0
+    is_filled: bool = True
+    """False while `buffer` awaits its copy from a GPU."""
+    on_gpu: Tensor | None = None
+    """The source of that copy."""
+    gpu_sum: float = 0.0
+    """The sum of its elements, once `buffer` is filled."""
+
+    @property
+    def values(self) -> Tensor:
+        """The parameters [N] of a learner's own offer, on its device."""
+        return self.buffer if self.on_gpu is None else self.on_gpu
+
+    def is_finite(self) -> bool:
+        """Return whether all parameters are finite, without waiting for a GPU."""
+        return codec.is_finite(self.buffer) if self.on_gpu is None else math.isfinite(self.gpu_sum)
 
 
 class SnapshotPool:
@@ -96,14 +112,19 @@ class Outbox:
         """Whether a message has been started but not acknowledged."""
         return self._unacknowledged
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether a message is in flight, or queued and still on its way from a GPU."""
+        return self._unacknowledged or (self._waiting is not None and not self._waiting.is_filled)
+
     def put(self, snapshot: ParameterSnapshot) -> None:
         """Queue a snapshot, replacing any queued one."""
         self.replaced += self._waiting is not None
         self._waiting = snapshot
 
     def begin(self) -> ParameterSnapshot | None:
-        """Start and return the queued message, or return None if there is none or the previous one is in flight."""
-        if self._waiting is None or self._unacknowledged or self._streaming is not None:
+        """Start and return the queued message, or return None if there is none or it cannot start yet."""
+        if self._waiting is None or self.is_busy or self._streaming is not None:
             return None
         self._streaming, self._waiting = self._waiting, None
         self._unacknowledged = True
@@ -250,7 +271,7 @@ class Buffers:
 
         Args:
             pinned: use page-locked memory for fast copies to and from a GPU. Shared snapshots are never page-locked:
-                the driver's extra copy costs less than sending them in chunks.
+                an extra copy costs less than sending them in chunks.
             shared: use shared memory if the system supports it, because neighbours may be on this machine.
             local_ranks: the only ranks to share memory with, those of this learner's pod. Default: any.
         """

@@ -26,6 +26,12 @@ class Distance:
     relative: float
     """disagreement / ||x||; 0 when both are 0."""
 
+    @classmethod
+    def from_squares(cls, squares: Sequence[float]) -> Distance:
+        """Return the distance for the result of `sum_squares`."""
+        apart, norm = (each**0.5 for each in squares)
+        return cls(apart, apart / norm if norm else 0.0)
+
 
 @torch.no_grad()
 def mix_(x: Tensor, messages: Sequence[Tensor], local: Sequence[Tensor | None], weights: Sequence[float]) -> None:
@@ -36,7 +42,7 @@ def mix_(x: Tensor, messages: Sequence[Tensor], local: Sequence[Tensor | None], 
 
     Args:
         x: float32 [N], on any device.
-        messages: float32 or bfloat16 [N], on the CPU.
+        messages: float32 or bfloat16 [N], on x's device.
         local: o_j, the local parameters at the time of each message, in the message's dtype. None means x rounded to
             that dtype. Comparing with the unrounded x would pull it towards the nearest representable number and
             erase updates much smaller than the format's spacing.
@@ -85,24 +91,21 @@ def keep_remainder_(x: Tensor, dtype: torch.dtype, copies: int) -> None:
 
 
 @torch.no_grad()
-def distance(x: Tensor, messages: Sequence[Tensor]) -> Distance:
-    """Return the distance from x to the messages. Costs several times as much as `mix_`, with the same arguments."""
-    apart = norm = 0.0
+def sum_squares(x: Tensor, messages: Sequence[Tensor]) -> Tensor:
+    """Return the mean of ||x - m_j||^2, and ||x||^2, as [2]. Costs several times as much as `mix_`."""
+    apart, norm = sums = x.new_zeros(2, dtype=torch.float64)
     for part, others in blocks(x, messages):
-        norm += float(torch.dot(part, part))
+        norm += torch.dot(part, part)
         for other in others:
             step = other - part
-            apart += float(torch.dot(step, step))
-    apart, norm = (apart / len(messages)) ** 0.5, norm**0.5
-    return Distance(apart, apart / norm if norm else 0.0)
+            apart += torch.dot(step, step)
+    apart /= len(messages)
+    return sums
 
 
 def blocks(x: Tensor, messages: Sequence[Tensor]) -> Iterator[tuple[Tensor, list[Tensor]]]:
-    """Yield consecutive blocks of x, each with the matching blocks of the messages in x's dtype and on its device.
-
-    Copies to a GPU are synchronous, because the message buffers are reused immediately afterwards.
-    """
+    """Yield consecutive blocks of x, each with the matching blocks of the messages in x's dtype."""
     size = BLOCK if x.device.type == "cpu" else max(1, x.numel())
     for start in range(0, x.numel(), size):
         span = slice(start, start + size)
-        yield x[span], [message[span].to(x.device).to(x.dtype) for message in messages]
+        yield x[span], [message[span].to(x.dtype) for message in messages]

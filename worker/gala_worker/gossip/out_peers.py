@@ -105,7 +105,7 @@ class SenderSession(OutboundSession):
         """Whether to send a heartbeat immediately, which makes the receiver poll the mailbox. Guarded by the lock."""
 
     def on_offer(self, now: float) -> None:
-        """Post the outbox's new message or wake the writer. Called on the learner thread."""
+        """Post the outbox's new message or wake the writer. Thread-safe."""
         with self._peer_state.lock:
             posted = self._post(now)
         if not posted:
@@ -114,7 +114,7 @@ class SenderSession(OutboundSession):
     def is_idle(self) -> bool:
         """Return whether the last message has been acknowledged. The caller holds the lock."""
         self._poll_ack()
-        return not self._outbox.in_flight
+        return not self._outbox.is_busy
 
     def _post(self, now: float) -> bool:
         """Try to send through the mailbox. Return True if the stream has nothing to send."""

@@ -9,8 +9,8 @@
     peer.close()
 
 `neighbourhood`, `in_peers` and `out_peers` manage the edges, `rules` decides when and how to mix, `history` whether a
-message may be mixed, `relay` stands in for a late learner, and `bootstrap` fetches a neighbour's state. All network
-I/O is in the transport.
+message may be mixed, `relay` stands in for a late learner, `bootstrap` fetches a neighbour's state, and `copies`
+moves parameters to and from a GPU. All network I/O is in the transport.
 """
 
 from __future__ import annotations
@@ -21,8 +21,10 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
+import torch
 from torch import Tensor
 
 from gala import names
@@ -32,8 +34,9 @@ from gala.plan import NO_ADDRESS, RunPlan
 from gala.spec.gossip import choose_default_limit
 from gala_worker.gossip.bootstrap import StateFetcher
 from gala_worker.gossip.buffers import Buffers, ParameterSnapshot, ReceivedMessage
+from gala_worker.gossip.copies import Copies, GpuCopies
 from gala_worker.gossip.history import History
-from gala_worker.gossip.mixing import Distance, distance
+from gala_worker.gossip.mixing import Distance, sum_squares
 from gala_worker.gossip.neighbourhood import Neighbourhood
 from gala_worker.gossip.out_peers import OutEdge
 from gala_worker.gossip.pacing import ByteBudget
@@ -68,7 +71,7 @@ class GossipPeer:
         transport: Transport,
         incarnation: int,
         num_parameters: int | None = None,
-        pinned: bool = False,
+        gpu: torch.device | None = None,
         on_superseded: Callable[[int], object] = lambda peer: None,
     ) -> None:
         """Set up the peer without listening or connecting.
@@ -77,7 +80,7 @@ class GossipPeer:
             num_elements: N, the length of the flat vector.
             num_parameters: P, the number of leading elements that are trainable; default N. Disagreement is measured
                 over these only, because the rest (observation statistics) has another scale and would dominate it.
-            pinned: use page-locked buffers, for a vector on a GPU.
+            gpu: the vector's device, unless that is the CPU.
             on_superseded: called on the transport thread with the rank of an out-peer that knows a newer process of
                 this rank.
         """
@@ -92,10 +95,11 @@ class GossipPeer:
         buffers = Buffers(
             num_elements,
             precision,
-            pinned=pinned,
+            pinned=gpu is not None,
             shared=is_local_run or len(local_ranks) > 1,
             local_ranks=None if is_local_run else local_ranks,
         )
+        self._copies = Copies() if gpu is None else GpuCopies(gpu, transport.call_aside)
         self._neighbours = Neighbourhood(
             plan,
             self._identity,
@@ -309,13 +313,14 @@ class GossipPeer:
             round, edges = self._begin_round(version, queues=queues and self._rule.may_queue)
             snapshot = self._rule.new_snapshot() if self._rule.has_receiver(edges) else None
         if snapshot is not None:
-            snapshot.buffer.copy_(vector)
+            self._copies.fill(snapshot, vector)
             snapshot.version, snapshot.round, snapshot.taken_at = version, round, self._transport.now()
             snapshot.history = {} if self.history is None else dict(self.history.steps)
             snapshot.retention = 0.0 if self.history is None else self.history.retention
             with self._condition:
                 carriers = self._rule.enqueue(snapshot, edges)
-            self._announce(carriers)
+            self._budget.charge(len(carriers) * self._state.membership.message_bytes)
+            self._copies.when_filled(lambda: self._announce(carriers))
             self._rule.keep_rounding_error_(vector, snapshot.buffer.dtype, len(carriers))
         self._seconds += time.perf_counter() - began
 
@@ -328,6 +333,7 @@ class GossipPeer:
             snapshot.round, edges = self._begin_round(snapshot.version, queues=False)
             for edge in edges:
                 edge.outbox.put(snapshot)
+        self._budget.charge(len(edges) * self._state.membership.message_bytes)
         self._announce(edges)
 
     def _begin_round(self, version: int, *, queues: bool) -> tuple[int, Sequence[OutEdge]]:
@@ -338,8 +344,7 @@ class GossipPeer:
         return round, [edge for edge in edges if queues or (edge.session is not None and edge.session.is_idle())]
 
     def _announce(self, carriers: Sequence[OutEdge]) -> None:
-        """Pay for the message that these edges have been given, and let their streams send it."""
-        self._budget.charge(len(carriers) * self._state.membership.message_bytes)
+        """Let the streams of these edges send the message that they have been given. Thread-safe."""
         now = self._transport.now()
         for edge in carriers:
             if (session := edge.session) is not None:
@@ -439,8 +444,8 @@ class GossipPeer:
                 waited_seconds=self._waited_seconds,
                 staleness_updates=last.staleness_updates if last else 0,
                 staleness_seconds=last.staleness_seconds if last else 0.0,
-                disagreement=last.disagreement if last else 0.0,
-                relative_disagreement=last.relative_disagreement if last else 0.0,
+                disagreement=self._distance.disagreement,
+                relative_disagreement=self._distance.relative,
                 in_peers=tuple(sorted(transit)),
                 out_peers=self._neighbours.out_peers.ranks,
                 edges=self._neighbours.edge_stats(),
@@ -488,7 +493,7 @@ class GossipPeer:
             self.history.delay_seconds = self._state.delay.estimate(self._transport.now())
         (used, replaces), mixing = self._rule.select(taken, self.history), None
         if used:
-            edges, messages = zip(*used, strict=True)
+            edges, messages = [edge for edge, _ in used], [self._load(message) for _, message in used]
             if self._mixes % MEASURE_EVERY == 0:
                 self._measure_distance(vector, [message.buffer for message in messages])
             shares = self._rule.apply_(vector, messages, self.history, replaces=replaces)
@@ -505,16 +510,20 @@ class GossipPeer:
         """Continue from the relay's last message."""
         assert self.history is not None
         assert isinstance(self._rule, AverageRule)
-        self._measure_distance(vector, [held.snapshot.buffer])
+        snapshot = self._load(held.snapshot)
+        self._measure_distance(vector, [snapshot.buffer])
         self.history.delay_seconds = self._state.delay.estimate(self._transport.now())
-        share, replaces = self._rule.rejoin_(
-            vector, held.snapshot, held.peer, self.history, was_late=self.relay.was_late
-        )
+        share, replaces = self._rule.rejoin_(vector, snapshot, held.peer, self.history, was_late=self.relay.was_late)
         self._forget_offers()
         return self._record([held.peer], [held.message], [share], replaces=replaces)
 
+    def _load[Source: (ParameterSnapshot, ReceivedMessage)](self, source: Source) -> Source:
+        buffer = self._copies.load(source)
+        return source if buffer is source.buffer else replace(source, buffer=buffer)
+
     def _measure_distance(self, vector: Tensor, others: Sequence[Tensor]) -> None:
-        self._distance = distance(vector[: self._num_parameters], [other[: self._num_parameters] for other in others])
+        squares = sum_squares(vector[: self._num_parameters], [other[: self._num_parameters] for other in others])
+        self._copies.read(squares, lambda read: setattr(self, "_distance", Distance.from_squares(read)))
 
     def _record(
         self,

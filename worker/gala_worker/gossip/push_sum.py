@@ -29,7 +29,6 @@ from torch import Tensor
 from gala.errors import MessageError
 from gala_worker.gossip.buffers import Outbox, ParameterSnapshot
 from gala_worker.gossip.mixing import blocks
-from gala_worker.transport import codec
 
 MIN_WEIGHT: Final = 2.0**-30
 """The smallest valid message weight. A learner sends nothing if its share would be smaller."""
@@ -56,7 +55,7 @@ def push_sum_mix_(z: Tensor, weight: float, messages: Sequence[Tensor], weights:
     Args:
         z: float32 [N], on any device.
         weight: w, positive.
-        messages: at least one, float32 or bfloat16 [N], on the CPU.
+        messages: at least one, float32 or bfloat16 [N], on z's device.
         weights: w_j. A negative weight undoes an earlier addition. Every partial sum with w must be positive.
 
     Returns: the new w.
@@ -120,8 +119,8 @@ class WeightAccount:
         A message that is not finite or not recent contributes only its weight.
         """
         for snapshot, weight in due:
-            if is_recent(snapshot) and codec.is_finite(snapshot.buffer):
-                self.weight = push_sum_mix_(z, self.weight, [snapshot.buffer], [weight])
+            if is_recent(snapshot) and snapshot.is_finite():
+                self.weight = push_sum_mix_(z, self.weight, [snapshot.values], [weight])
             else:
                 self.weight += weight
 

@@ -21,7 +21,6 @@ from gala_worker.gossip.mixing import average_, keep_remainder_, mix_
 from gala_worker.gossip.neighbourhood import Neighbourhood
 from gala_worker.gossip.out_peers import OutEdge
 from gala_worker.gossip.push_sum import PushSumOutbox, max_weight, push_sum_mix_
-from gala_worker.transport.codec import is_finite
 
 TakenMessages = Sequence[tuple[InEdge, ReceivedMessage]]
 
@@ -325,7 +324,7 @@ class AverageRule(MixingRule):
         mix_(
             vector[trained],
             [message.buffer[trained] for message in messages],
-            [None if offer is None else offer.buffer[trained] for offer in offers],
+            [None if offer is None else offer.values[trained] for offer in offers],
             weights,
         )
         # Statistics are averaged plainly: adding a difference could make a variance negative.
@@ -367,12 +366,12 @@ class AverageRule(MixingRule):
             return MessageWeight(share), True
         before = history.total
         history.merge(held.history)
-        if offered is None or not is_finite(offered.buffer):
+        if offered is None or not offered.is_finite():
             average_(vector, [held.buffer], [share := weight / (1 + weight)])
             history.mix_retention(before, [(share, held)])
         else:
             boost = LATE_BOOSTS[was_late] if self._state.mode.boosts_late_steps else 1
-            messages, earlier = [held.buffer[trained], offered.buffer[trained]], [offered.buffer[trained], None]
+            messages, earlier = [held.buffer[trained], offered.values[trained]], [offered.values[trained], None]
             mix_(vector[trained], messages, earlier, [share, 1 - boost])
             if boost == 1 or not self._is_frequent:
                 vector[rest].detach().copy_(held.buffer[rest])
@@ -390,7 +389,7 @@ class AverageRule(MixingRule):
             return None
         sent_at = message.began_at - message.age_seconds
         is_late = sent_at < (before.taken_at + newest.taken_at) / 2
-        return before if is_late and is_finite(before.buffer) else None
+        return before if is_late and before.is_finite() else None
 
 
 class PushSumRule(MixingRule):

@@ -97,6 +97,9 @@ class Transport(Protocol):
     def call_soon(self, function: Callable[[], object]) -> None:
         """Run a function on the transport thread. Thread-safe."""
 
+    def call_aside(self, function: Callable[[], object]) -> None:
+        """Run a function that may block on a third thread, after the earlier ones. It may use thread-safe methods."""
+
     def wait(self, condition: threading.Condition, predicate: Callable[[], bool], seconds: float) -> bool:
         """Block until the predicate holds. Return False on timeout.
 

@@ -24,7 +24,7 @@ class Mixing:
     staleness_seconds: float
     """Seconds from a neighbour's offer to the mixing, excluding network time; the maximum over the messages."""
     disagreement: float
-    """||x - m|| before mixing. Measured at the first mixing and at every tenth after it."""
+    """||x - m|| before mixing. Measured at the first mixing and at every tenth after it; from a GPU it comes later."""
     relative_disagreement: float
     """||x - m|| / ||x||."""
     is_replacement: bool = False

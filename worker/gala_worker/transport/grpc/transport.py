@@ -68,6 +68,7 @@ class GrpcTransport:
 
     def __init__(self, loop_thread: LoopThread, *, wire: Wire = GOSSIP, tls: MutualTls | None = None) -> None:
         self._thread = loop_thread
+        self._aside = futures.ThreadPoolExecutor(1, "gossip-copies")
         self._wire = wire
         self._tls = tls
         self._server: grpc.aio.Server | None = None
@@ -125,6 +126,10 @@ class GrpcTransport:
         """Run a function on the event loop. Thread-safe."""
         self._thread.call_soon(function)
 
+    def call_aside(self, function: Callable[[], object]) -> None:
+        """Run a function on a thread that starts with the first call. An exception is logged."""
+        self._aside.submit(function).add_done_callback(futures.Future.result)
+
     def wait(self, condition: threading.Condition, predicate: Callable[[], bool], seconds: float) -> bool:
         """Block until the predicate holds. Return False on timeout."""
         with condition:
@@ -132,6 +137,7 @@ class GrpcTransport:
 
     def close(self, grace_seconds: float) -> None:
         """Close all streams, the server and the channels."""
+        self._aside.shutdown()
         self._thread.run(self._close(grace_seconds))
 
     # ---------------------------------------------------------------- server
