@@ -201,5 +201,5 @@ class VirtualRun(contextlib.ExitStack):
         self.network.schedule(relay.poll(), partial(self._poll, relay))
 
 
-def _is_affordable(pacer: ExchangePacer, learners: int) -> bool:
+def _is_affordable(pacer: ExchangePacer, share: float) -> bool:
     return True

@@ -96,7 +96,7 @@ def count_exchanges(*, learners, step, cost, transport_cost=0.0, steps=4000):
     pacer = ExchangePacer(lambda: now, lambda: transport if on_transport else cpu)
     for index in range(steps):
         now += step
-        if pacer.is_due(learners):
+        if pacer.is_due(pacing.choose_share(learners, is_frequent=True)):
             with pacer.charging():
                 now, cpu, transport, exchanges = now + cost, cpu + cost, transport + transport_cost, exchanges + 1
         if index % 50 == 0:

@@ -13,7 +13,7 @@ from gala_worker.algorithms.base import WAIT_SECONDS, Setup
 from gala_worker.algorithms.catch_up import CatchUp
 from gala_worker.algorithms.progress import Progress
 from gala_worker.checkpointing.state import Counters
-from gala_worker.gossip.pacing import ExchangePacer
+from gala_worker.gossip.pacing import ExchangePacer, choose_share
 from gala_worker.gossip.peer import GossipPeer
 from gala_worker.system import time_shares
 from gala_worker.transport.stats import GossipStats, Mixing
@@ -25,6 +25,8 @@ START_BARRIER_SECONDS: Final = 120.0
 CAUGHT_UP_MIXES: Final = 5
 """A learner that falls far behind again within this many mixes of fetching a neighbour's state takes only its
 parameters. Repeated transfers of a large state would take a slow link from the messages."""
+DUE_UPDATES: Final = 10
+"""A learner that exchanges only after whole updates offers at least this often, whatever CPU time that takes."""
 MIN_CONTRIBUTORS: Final = math.sqrt(2)
 """The least `Ring.num_contributors` in a run of several learners, however slow. With whole rollouts, outer momentum
 multiplies two learners' displacements by this factor, and the window must not learn less than they do."""
@@ -47,6 +49,7 @@ class Ring:
         self._pacer = ExchangePacer()
         self._has_mixed = False
         """Whether it has mixed since its last offer."""
+        self._offered_at = counters.updates - DUE_UPDATES
         self._fetch: CatchUp | None = None
         self._next_fetch = 0
         """The number of mixes from which a neighbour's state may be fetched again."""
@@ -100,23 +103,27 @@ class Ring:
         contributors = min(1 + (mixed_steps - self._mixed_before) / max(1, self._steps), 2.0 * learners)
         self._absent += (1 - CONTRIBUTORS_DECAY) * (learners - contributors - self._absent)
         self.progress.counters.updates += 1
-        if self._peer.mode.is_interleaved:
+        is_frequent = self._peer.mode.is_interleaved
+        if is_frequent or self.progress.counters.updates % DUE_UPDATES == 0:  # it wakes the transport's thread
             self._setup.loop.call_soon(self._pacer.read_transport_clock)
-            self.exchanges_per_update = max(1, self._exchanges)
-        else:
-            self.exchanges_per_update = 1
+        self.exchanges_per_update = max(1, self._exchanges) if is_frequent else 1
         self._steps, self._exchanges, self._mixed_before = 0, 0, mixed_steps
 
     def exchange(self, *, is_due: bool = True) -> Mixing | None:
         """Offer the parameters, if that `is_due` or affordable, and mix in what has arrived. Return the mixing, if any.
 
-        It does nothing between the updates that `gossip.everyUpdates` selects.
+        It does nothing between the updates that `gossip.everyUpdates` selects. After a whole update, the offer is
+        always due with a staleness bound or the paper's `plain-average`.
         """
         counters, spec = self.progress.counters, self._peer.plan.spec
-        self.last_mixing = None
-        if counters.updates % spec.gossip.every_updates or (spec.learners == 1 and self._peer.mode.is_interleaved):
+        self.last_mixing, is_frequent = None, self._peer.mode.is_interleaved
+        if counters.updates % spec.gossip.every_updates or (spec.learners == 1 and is_frequent):
             return None
-        is_affordable = is_due or self._pacer.is_due(spec.learners)
+        is_affordable = is_due or self._pacer.is_due(choose_share(spec.learners, is_frequent=is_frequent))
+        if not is_frequent:
+            is_exact = spec.gossip.max_staleness is not None or spec.gossip.mixing == "plain-average"
+            if is_due := is_affordable or is_exact or counters.updates >= self._offered_at + DUE_UPDATES:
+                is_affordable, self._offered_at = True, counters.updates
         if self._has_mixed and not (is_affordable or self._fetch):
             return None  # more mixing would use up the time for offers, and cut the ring here
         time_shares.switch(time_shares.GOSSIP)

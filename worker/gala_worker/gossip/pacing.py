@@ -15,6 +15,8 @@ from gala_worker.transport.messages import CHUNK_BYTES, Chunk
 SHARE_PER_LEARNER: Final = 0.025
 MAX_SHARE: Final = 0.15
 """The share of a learner's time that its exchanges may take. A larger ring needs more of them, and gains more."""
+UPDATE_SHARE: Final = 1 / 3
+"""The same if it exchanges only after whole updates."""
 MAX_SAVED_SECONDS: Final = 0.05
 """The unused CPU time that carries over. Without a bound, a pause would be followed by a flood of messages."""
 MAX_DEBT_SECONDS: Final = 1.0
@@ -40,6 +42,11 @@ def read_own_seconds() -> float:
         return time.monotonic()
 
 
+def choose_share(learners: int, *, is_frequent: bool) -> float:
+    """Return the share of a learner's time that its exchanges may take."""
+    return min(MAX_SHARE, SHARE_PER_LEARNER * learners) if is_frequent else UPDATE_SHARE
+
+
 class ExchangePacer:
     """A token bucket of CPU time, which fills as the learner computes or sleeps. Owned by the learner thread.
 
@@ -55,9 +62,9 @@ class ExchangePacer:
         self._transport_seconds: float | None = None
         self._charged_seconds: float | None = None
 
-    def is_due(self, learners: int) -> bool:
-        """Return whether the earlier exchanges are paid for, in a ring of that many learners."""
-        now, share = self._clock(), min(MAX_SHARE, SHARE_PER_LEARNER * learners)
+    def is_due(self, share: float) -> bool:
+        """Return whether the earlier exchanges are paid for, with that share of the time."""
+        now = self._clock()
         self._balance = min(MAX_SAVED_SECONDS, self._balance + share * (now - self._filled_at))
         self._filled_at = now
         return self._balance >= 0

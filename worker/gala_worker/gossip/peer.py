@@ -54,6 +54,8 @@ FIRST_RANKS: Final = 4
 """The candidates reserved for the lowest ranks. A run grows by adding higher ranks, so these are the oldest."""
 MEASURE_EVERY: Final = 10
 """Mixings per measurement of the disagreement, which costs several times as much as mixing."""
+PATIENCE: Final = 2
+"""A link keeps up if a message holds up at most this many offers. On any other, offers are skipped while it is busy."""
 CLOSE_SECONDS: Final = 1.0
 """The timeout for a graceful close."""
 
@@ -261,12 +263,16 @@ class GossipPeer:
                 mixing = self.mix(vector)
             is_due |= rejoined is not None  # the next forwarded message will lack this learner's steps
             if (is_due or is_affordable) and self._may_send(is_due=is_due):
-                version, queues = max(version, self._state.version + 1), not is_frequent or rejoined is not None
-                self.offer(vector, version=version, steps=steps, give_up=give_up, queues=queues)
+                version = max(version, self._state.version + 1)
+                patience = math.inf if rejoined else 0 if is_frequent else PATIENCE
+                self.offer(vector, version=version, steps=steps, give_up=give_up, patience=patience)
                 self._offers += 1
             else:
                 self._withheld_offers += is_due or is_affordable
-                self._forget_offers()
+                if is_frequent:
+                    self._forget_offers()
+                else:
+                    self._state.version = max(version, self._state.version + 1)
             if not (is_frequent or rejoined):
                 mixing = self.mix(vector, give_up)
             self.relay.steps = 0 if self.history is None else self.history.total
@@ -289,7 +295,7 @@ class GossipPeer:
         version: int,
         steps: int,
         give_up: Callable[[], bool] = lambda: False,
-        queues: bool = True,
+        patience: float = math.inf,
     ) -> None:
         """Queue the parameters for this round's out-peers, with one copy.
 
@@ -302,15 +308,15 @@ class GossipPeer:
             version: this learner's update count, or a finer count; must increase with each call.
             steps: the number of steps that this learner has taken.
             give_up: polled several times a second while waiting.
-            queues: if False, leave out the out-peers that have not taken the last offer. A queued message wakes
-                threads in both processes, which is wasted if the next offer follows soon.
+            patience: leave out an out-peer that has not taken its last message, if that or the one before has held
+                up more offers than this. Queueing costs a copy and wakes threads, in vain if the next offer replaces it.
         """
         began = time.perf_counter()
         state = self._state
         self._wait(self._rule.may_offer, give_up)
         with self._condition:
             state.known_progress[state.rank] = max(steps, state.known_progress.get(state.rank, 0))
-            round, edges = self._begin_round(version, queues=queues and self._rule.may_queue)
+            round, edges = self._begin_round(version, self._rule.limit_patience(patience))
             snapshot = self._rule.new_snapshot() if self._rule.has_receiver(edges) else None
         if snapshot is not None:
             self._copies.fill(snapshot, vector)
@@ -330,18 +336,20 @@ class GossipPeer:
             return
         with self._condition:
             snapshot.version, snapshot.taken_at = self._state.version + 1, self._transport.now()
-            snapshot.round, edges = self._begin_round(snapshot.version, queues=False)
+            snapshot.round, edges = self._begin_round(snapshot.version, 0)
             for edge in edges:
                 edge.outbox.put(snapshot)
         self._budget.charge(len(edges) * self._state.membership.message_bytes)
         self._announce(edges)
 
-    def _begin_round(self, version: int, *, queues: bool) -> tuple[int, Sequence[OutEdge]]:
+    def _begin_round(self, version: int, patience: float) -> tuple[int, Sequence[OutEdge]]:
         """Return the round of an offer, and its edges. The caller holds the lock."""
         round, routes = self._rule.begin(version), self._neighbours.out_peers.routes
         self._state.version = version
         edges = routes[round % len(routes)]
-        return round, [edge for edge in edges if queues or (edge.session is not None and edge.session.is_idle())]
+        if patience == math.inf:
+            return round, edges
+        return round, [e for e in edges if e.session and (e.session.is_idle() or e.outbox.may_queue(patience))]
 
     def _announce(self, carriers: Sequence[OutEdge]) -> None:
         """Let the streams of these edges send the message that they have been given. Thread-safe."""

@@ -78,14 +78,15 @@ class MixingRule(ABC):
         """Whether the learner waits for every exchange."""
         return self._bound is not None and self._bound < self._state.plan.spec.gossip.every_updates
 
-    @property
-    def may_queue(self) -> bool:
-        """Whether an offer may wait behind one that its out-peer has not taken.
+    def limit_patience(self, patience: float) -> float:
+        """Return the offers in a row that may queue behind one that its out-peer has not taken.
 
-        It is then mixed one update later, and so are the following ones. `plain-average` does not correct for that, and
+        Such an offer is mixed one update later, as are the next ones. `plain-average` does not correct for that, and
         would undo a third of the ring's progress instead of a fifth. With a bound, a peer may be waiting for the offer.
         """
-        return self._state.plan.spec.gossip.mixing != "plain-average" or self._bound is not None
+        if self._bound is not None:
+            return math.inf
+        return 0 if self._state.plan.spec.gossip.mixing == "plain-average" else patience
 
     @property
     def _is_one_peer(self) -> bool:
@@ -381,15 +382,15 @@ class AverageRule(MixingRule):
         return MessageWeight(share), False
 
     def _offer_at_send_time(self, message: ReceivedMessage) -> ParameterSnapshot | None:
-        """Return this learner's offer from when the message was sent, or None if x should be used."""
-        before, newest = self._before, self._newest
+        """Return this learner's offer that is nearest in time to the message's, or None if x should be used."""
         if self._state.mode.mixing != "average" or self._is_synchronous:  # synchronous messages all belong to one round
             return None
-        if before is None or newest is None or newest.version != self._state.version:
-            return None
+        offers, now = [offer for offer in (self._newest, self._before) if offer is not None], self._state.now()
+        if offers and offers[0].version == self._state.version:  # x itself
+            now = offers.pop(0).taken_at
         sent_at = message.began_at - message.age_seconds
-        is_late = sent_at < (before.taken_at + newest.taken_at) / 2
-        return before if is_late and before.is_finite() else None
+        nearest = min([None, *offers], key=lambda offer: abs(sent_at - (offer.taken_at if offer else now)))
+        return nearest if nearest and nearest.is_finite() else None
 
 
 class PushSumRule(MixingRule):

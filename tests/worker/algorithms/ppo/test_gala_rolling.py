@@ -67,7 +67,7 @@ class FreePacer:
 
     charging = staticmethod(ExitStack)
 
-    def is_due(self, learners):
+    def is_due(self, share):
         return True
 
     def read_transport_clock(self):

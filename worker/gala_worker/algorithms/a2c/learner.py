@@ -31,5 +31,5 @@ class GalaA2C(OnPolicyLearner[A2C]):
         update = a2c.update(rollout, progress, measure_update=measure)  # x <- x + alpha g
         ring.add_steps(rollout.num_steps)
         ring.end_update()
-        ring.exchange()  # send x to the out-peers; if all in-peers have sent theirs, x <- the average
+        ring.exchange(is_due=False)  # send x to the out-peers; if all in-peers have sent theirs, x <- the average
         return update

@@ -59,5 +59,5 @@ class GalaPPO(OnPolicyLearner[PPO]):
         update = ppo.update(rollout, progress, measure_update=measure)
         ring.add_steps(rollout.num_steps)
         ring.end_update()
-        ring.exchange()
+        ring.exchange(is_due=False)
         return update
