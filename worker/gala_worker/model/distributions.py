@@ -337,8 +337,9 @@ class StateDependentGaussian(DiagonalGaussian):
     @torch.no_grad()
     def sample(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
         """Sample the next step of B simulators. Another B or `generator` begins a new sequence, with new weights."""
-        noise = self.advance_noise(np.arange(len(parameters)), len(parameters), generator)
-        return self.sample_with(parameters, noise, generator)
+        rows = parameters.flatten(0, -2)
+        noise = self.advance_noise(np.arange(len(rows)), len(rows), generator)
+        return self.sample_with(rows, noise, generator).view(*parameters.shape[:-1], -1)
 
     def advance_noise(self, rows: np.ndarray, num: int, generator: Generator | None) -> Tensor:
         shape, device = (num, *self._log_std.shape), self._log_std.device
