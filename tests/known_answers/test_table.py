@@ -279,12 +279,12 @@ def test_one_learner_waits_for_a_late_reward_despite_crashes(check_cell):
 @pytest.mark.learning
 @pytest.mark.parametrize("spoil", [torch.zeros_like, partial(torch.roll, shifts=1, dims=1)], ids=["lost", "swapped"])
 def test_the_marker_is_not_learned_from_wrong_states(check_cell, monkeypatch, spoil):
-    from gala_worker.algorithms.updates import torch_gradient
+    from gala_worker.algorithms.ppo import gradient
 
-    def replay_steps(policy, recording, *rest, replay=torch_gradient.replay_steps):
+    def replay_steps(policy, recording, *rest, replay=gradient.replay_steps):
         return replay(policy, replace(recording, states=spoil(recording.states)), *rest)
 
-    monkeypatch.setattr(torch_gradient, "replay_steps", replay_steps)
+    monkeypatch.setattr(gradient, "replay_steps", replay_steps)
     with pytest.raises(AssertionError, match="the best choices have"):
         check_cell("Marker", "four")
 

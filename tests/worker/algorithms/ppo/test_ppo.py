@@ -184,7 +184,7 @@ def test_each_epoch_sees_every_transition_once(recurrent: bool, monkeypatch: pyt
         seen.append(given[3])  # the returns, which differ for every transition
         return a2c_loss(*given, **options)
 
-    monkeypatch.setattr("gala_worker.algorithms.updates.torch_gradient.a2c_loss", watched)
+    monkeypatch.setattr("gala_worker.algorithms.ppo.gradient.a2c_loss", watched)
     learner.ppo.update(learner.rollout, 0.0)
     assert len(seen) == 6
     epochs = [torch.cat([part.flatten() for part in seen[k : k + 2]]).sort().values for k in (0, 2, 4)]
@@ -241,7 +241,7 @@ def test_the_linear_clip_range_schedule_decays_to_zero(monkeypatch: pytest.Monke
         seen.append(float(clip_range.min()))
         return make_clipped_objective(behaviour, valid, clip_range)
 
-    monkeypatch.setattr("gala_worker.algorithms.updates.torch_gradient.make_clipped_objective", watched)
+    monkeypatch.setattr("gala_worker.algorithms.ppo.gradient.make_clipped_objective", watched)
     for schedule in ("constant", "linear"):
         with plain_path():
             learner = Learner(epochs=1, minibatches=1, clipRange=0.2, clipRangeSchedule=schedule)

@@ -43,8 +43,9 @@ def train(monkeypatch):
         with VirtualRun(spec | {"hyperparameters": SETTINGS | dict(hyper)} | changes) as run, Channel() as channel:
             agent, algorithm, counters = run.learners[0]
             training, step = Training(run.plan, counters, algorithm), algorithm.step
-            check = BatchFillCheck()
-            algorithm.step = lambda *args, **options: check.on_update(training, step(*args, **options))
+            if (watch := algorithm.consumer.watch) is not None:
+                check = BatchFillCheck(watch)
+                algorithm.step = lambda *args, **options: check.on_update(training, step(*args, **options))
             run.train()
             agent.flat.vector.copy_(run.average())
             return {each.kind: each.message for each in channel.pending}, algorithm.mode, agent._acting.policy

@@ -20,6 +20,13 @@ def make_twins(*arguments: Any, **changes: Any) -> tuple[Learner, Learner]:
     return Learner(*arguments, plain=False, **changes), Learner(*arguments, plain=True, **changes)
 
 
+def note_gradients(learner: Learner) -> list[torch.Tensor]:
+    """Return a list that gets each gradient before its step, which may clip it in place."""
+    gradients, step = [], learner.rule.optimizer.step
+    learner.rule.optimizer.step = lambda found, **options: gradients.append(found.clone()) or step(found, **options)
+    return gradients
+
+
 def assert_close(actual: Any, expected: Any) -> None:
     torch.testing.assert_close(actual, expected, rtol=2e-4, atol=2e-5)
 
@@ -33,6 +40,7 @@ def assert_same_vector(actual: torch.Tensor, expected: torch.Tensor) -> None:
 @pytest.mark.parametrize("algorithm", ["A2C", "PPO"])
 def test_rollouts_gradients_and_updates_equal_those_of_torch(algorithm: str, actions: str, seed: int) -> None:
     fast, plain = make_twins(algorithm, actions, seed)
+    gradients, expected_gradients = note_gradients(fast), note_gradients(plain)
     for _ in range(3):
         before = plain.flat.trainable.clone()
         (rollout, update), (expected_rollout, expected) = fast.train(), plain.train()
@@ -45,7 +53,7 @@ def test_rollouts_gradients_and_updates_equal_those_of_torch(algorithm: str, act
         assert not expected.is_skipped
         assert_close(update.loss._asdict(), {name: each.detach() for name, each in expected.loss._asdict().items()})
         assert update.step == pytest.approx(expected.step, rel=1e-3)
-        assert_same_vector(fast.flat.gradient, plain.flat.gradient)
+        assert_same_vector(gradients[-1], expected_gradients[-1])
         assert_same_vector(fast.flat.trainable - before, plain.flat.trainable - before)
         assert_close(fast.flat.vector, plain.flat.vector)
         assert_close(fast.rule.optimizer.state, plain.rule.optimizer.state)

@@ -75,7 +75,7 @@ class LocalLearner:
         if algorithm == "GALA-A2C":
             self.learner: Any = A2C(*learns, CpuBackend())
         else:
-            self.learner = (PPO if algorithm == "GALA-PPO" else Impala)(*learns, compute_type=torch.float32)
+            self.learner = (PPO if algorithm == "GALA-PPO" else Impala)(*learns, CpuBackend())
         self.learns_from: Learn = RolloutBatch.from_rollout if algorithm == "IMPALA" else lambda rollout: rollout
 
     def step(self) -> Any:
