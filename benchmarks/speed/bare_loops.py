@@ -22,8 +22,8 @@ from recorder import Recorder
 
 from gala.errors import GalaError
 from gala.spec import Environment, Hyperparameters, Policy
-from gala_worker.algorithms.optimizers.rmsprop import RMSprop
 from gala_worker.backends.cpu.cache.rollout import ActivationCache
+from gala_worker.backends.cpu.numpy_optimizers import NumpyRMSprop
 from gala_worker.environments import make_simulators
 from gala_worker.environments.base import Observations
 from gala_worker.model import make_policy
@@ -83,7 +83,7 @@ class BareNetwork:
         policy = make_policy(images, gymnasium.spaces.Discrete(6), Policy(), seed=1)
         self._flat = FlatState(policy, policy.gossiped_buffers())
         hyper = Hyperparameters()
-        self._optimizer = RMSprop(self._flat.trainable, decay=hyper.rms_prop_decay, epsilon=hyper.rms_prop_epsilon)
+        self._optimizer = NumpyRMSprop(self._flat.trainable, decay=hyper.rms_prop_decay, epsilon=hyper.rms_prop_epsilon)
         self._cache = ActivationCache(policy, ROLLOUT, SIMULATORS, getattr(torch, precision))
         self._starts = torch.zeros(SIMULATORS, dtype=torch.bool)
         self._last = torch.zeros(SIMULATORS, 4, 84, 84, dtype=torch.uint8)

@@ -72,6 +72,7 @@ def serve_rounds(contender: str, folder: Path, rank: int) -> None:
     if contender == PLAIN:
         mock.patch("gala_worker.backends.cpu.numpy_mlp.is_supported", return_value=False).start()
         mock.patch("gala_worker.backends.cpu.numpy_optimizers.SMALL", 0).start()
+        mock.patch("gala_worker.backends.cpu.numpy_optimizers.NumpyRMSprop", None).start()
     step, began, until = GossipAlgorithm.step, Counter[str](), 0
 
     def read_totals(steps: int) -> Counter[str]:

@@ -13,5 +13,6 @@ def plain_path() -> Iterator[None]:
     with (
         mock.patch("gala_worker.backends.cpu.numpy_mlp.is_supported", return_value=False),
         mock.patch("gala_worker.backends.cpu.numpy_optimizers.SMALL", 0),
+        mock.patch("gala_worker.backends.cpu.numpy_optimizers.NumpyRMSprop", None),
     ):
         yield

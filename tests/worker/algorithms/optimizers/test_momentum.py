@@ -7,7 +7,7 @@ import torch
 
 from gala_worker.algorithms.optimizers.momentum import DECAY, WARM_UP_UPDATES, SlowMomentum
 from gala_worker.algorithms.optimizers.rmsprop import RMSprop, Step
-from gala_worker.backends.cpu.numpy_optimizers import NumpyRMSprop
+from gala_worker.backends.cpu.numpy_optimizers import BLOCK, NumpyRMSprop
 
 both_forms = pytest.mark.parametrize("form", [RMSprop, NumpyRMSprop], ids=["torch", "numpy"])
 
@@ -41,9 +41,10 @@ def torch_directions(gradients, max_norm):
 
 
 @both_forms
+@pytest.mark.parametrize(("size", "updates"), [(200, WARM_UP_UPDATES + 30), (BLOCK + 7, 5)])
 @pytest.mark.parametrize(("is_damped", "own", "averaged"), [(True, 0.25, 7.75), (False, 1, 7)])
-def test_updates_equal_the_closed_form_over_torchs_directions(form, is_damped, own, averaged):
-    size, updates, generator = 200, WARM_UP_UPDATES + 30, torch.Generator().manual_seed(1)
+def test_updates_equal_the_closed_form_over_torchs_directions(form, size, updates, is_damped, own, averaged):
+    generator = torch.Generator().manual_seed(1)
     lengths = torch.tensor([0.1, 3.0] * updates)[:updates, None]  # every second gradient is clipped
     gradients = torch.randn(updates, size, generator=generator) * lengths / math.sqrt(size)
     directions, k = torch_directions(gradients, 0.5), torch.arange(updates, dtype=torch.float64)

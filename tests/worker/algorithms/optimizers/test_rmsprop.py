@@ -8,7 +8,7 @@ import pytest
 import torch
 
 from gala_worker.algorithms.optimizers.rmsprop import RMSprop
-from gala_worker.backends.cpu.numpy_optimizers import NumpyRMSprop
+from gala_worker.backends.cpu.numpy_optimizers import BLOCK, NumpyRMSprop
 
 SIZE = 1000
 DECAY, EPSILON = 0.99, 1e-5
@@ -44,6 +44,15 @@ def test_a_hundred_steps_equal_torch_rmsprop_with_norm_clipping(
         assert float(found) == pytest.approx(float(norm), rel=1e-5)
     torch.testing.assert_close(ours, theirs.detach(), rtol=1e-5, atol=1e-6)
     torch.testing.assert_close(optimizer.square_average, reference.state[theirs]["square_avg"], rtol=1e-4, atol=1e-12)
+
+
+@pytest.mark.parametrize("size", [BLOCK - 1, BLOCK, BLOCK + 1, 2 * BLOCK + 7])
+def test_blocks_cover_every_parameter_once(size: int) -> None:
+    parameters, gradient = torch.zeros(size), torch.ones(size)
+    optimizer = NumpyRMSprop(parameters, decay=0.0, epsilon=1.0)
+    norms = optimizer.step(gradient, learning_rate=1.0, max_gradient_norm=1e9, measure_update=True)
+    assert torch.equal(parameters, torch.full((size,), -0.5))
+    assert norms == pytest.approx((math.sqrt(size), 0.5 * math.sqrt(size)), rel=1e-5)
 
 
 def test_zero_tiny_and_large_gradients_are_divided_by_their_own_size(form: type[RMSprop]) -> None:

@@ -17,8 +17,6 @@ from gala_worker.algorithms.optimizers.momentum import Blend, SlowMomentum
 from gala_worker.system.hardware.backend import Number
 
 SQUARE_AVERAGE: Final = "optimizer.square_average"
-LEAST_SQUARE: Final = 1e-37
-"""Stands in for 0, whose square root takes MKL three times as long. Inactive units make zeros common."""
 
 
 class Step(NamedTuple):
@@ -62,7 +60,7 @@ class RMSprop:
         direction = (gradient / divisor).nan_to_num_(0.0, 0.0, 0.0)  # all 0 if the norm is not finite
         self.square_average.mul_(torch.where(is_finite, self._decay, 1.0))
         self.square_average.addcmul_(direction, direction, value=1.0 - self._decay)
-        direction.div_(self.square_average.clamp(min=LEAST_SQUARE).sqrt_().add_(self._epsilon))
+        direction.div_(self.square_average.sqrt().add_(self._epsilon))
         if blend is not None:
             assert self.momentum is not None
             self.momentum.extend_(direction, blend, is_finite)

@@ -50,9 +50,10 @@ class CpuBackend(Backend):
 
     def _choose(self, kind: object, args: tuple[Any, ...]) -> Any:
         """Return the subclass for a part whose first argument is its policy, or an optimiser's vector."""
-        if kind is Adam or kind is RMSprop:
-            small = numpy_optimizers.NumpyAdam if kind is Adam else numpy_optimizers.NumpyRMSprop
-            return small if len(args[0]) <= numpy_optimizers.SMALL else None
+        if kind is RMSprop:
+            return numpy_optimizers.NumpyRMSprop
+        if kind is Adam:
+            return numpy_optimizers.NumpyAdam if len(args[0]) <= numpy_optimizers.SMALL else None
         if kind is SacGradient:
             return mlp_gradient.MlpGradient if mlp_gradient.is_supported(args[0], self.compute_type) else None
         is_mlp = numpy_mlp.is_supported(args[0], self.compute_type)

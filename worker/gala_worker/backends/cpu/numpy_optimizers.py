@@ -1,4 +1,4 @@
-"""Adam and RMSprop for a small vector, in NumPy, whose operations cost less to call than torch's."""
+"""Adam for a small vector, and RMSprop, in NumPy, whose operations cost less to call than torch's."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import math
 from typing import Any, Final
 
 import numpy as np
+import torch
 from torch import Tensor
 
 from gala_worker.algorithms.optimizers.adam import AVERAGE_DECAY, SQUARE_AVERAGE_DECAY, Adam, weigh_squares
@@ -15,7 +16,9 @@ from gala_worker.algorithms.optimizers.rmsprop import RMSprop
 from gala_worker.backends.cpu.numpy_distributions import Array
 
 SMALL: Final = 1 << 15
-"""The most elements that are stepped here. torch's fused operations make fewer passes over a larger vector."""
+"""The most elements for `NumpyAdam`. torch's fused kernel makes fewer passes over a larger vector."""
+BLOCK: Final = 1 << 17
+"""The elements that `NumpyRMSprop` steps at once, so that they stay in the processor's cache."""
 
 
 class NumpyAdam(Adam):
@@ -54,7 +57,8 @@ class NumpyRMSprop(RMSprop):
 
     def __init__(self, parameters: Tensor, *, decay: float, epsilon: float) -> None:
         super().__init__(parameters, decay=decay, epsilon=epsilon)
-        self._arrays = [each.numpy() for each in (self._parameters, self.square_average, self.square_average.clone())]
+        self._arrays = [each.numpy() for each in (self._parameters, self.square_average)]
+        self._scratch = self._arrays[1][:BLOCK].copy()
 
     @np.errstate(all="ignore")
     def step(
@@ -66,28 +70,37 @@ class NumpyRMSprop(RMSprop):
         blend: Any = None,
         measure_update: bool = False,
     ) -> tuple[float, float | None]:
-        (parameters, square_average, scratch), slope = self._arrays, gradient.numpy()
-        if not (norm := _compute_norm(slope, squares=scratch)) < math.inf:
+        slopes, squares = gradient.numpy(), 0.0
+        if len(slopes) <= BLOCK:
+            norm = _compute_norm(slopes, squares=self._scratch)
+        else:
+            norm = float(torch.linalg.vector_norm(gradient))
+        if not norm < math.inf:
             return norm, 0.0 if measure_update else None
         clip = min(1.0, max_gradient_norm / (norm + NORM_EPSILON))
-        scratch *= (1.0 - self._decay) * clip * clip
-        square_average *= self._decay
-        square_average += scratch
-        np.sqrt(square_average, out=scratch)
-        scratch += self._epsilon
-        np.divide(slope, scratch, out=scratch)
-        if blend is None or self.momentum is None:
-            scratch *= learning_rate * clip
-        else:
-            scratch *= clip
-            average = self.momentum.average.numpy()
-            average *= DECAY
-            average += blend.rate * scratch
-            scratch *= blend.own
-            scratch += blend.averaged * average
-            scratch *= learning_rate
-        parameters -= scratch
-        return norm, _compute_norm(scratch, squares=scratch) if measure_update else None
+        for start in range(0, len(slopes), BLOCK):
+            parameters, square_average, slope = (each[start : start + BLOCK] for each in (*self._arrays, slopes))
+            scratch = np.square(slope, out=self._scratch[: len(slope)])
+            scratch *= (1.0 - self._decay) * clip * clip
+            square_average *= self._decay
+            square_average += scratch
+            np.sqrt(square_average, out=scratch)
+            scratch += self._epsilon
+            np.divide(slope, scratch, out=scratch)
+            if blend is None or self.momentum is None:
+                scratch *= learning_rate * clip
+            else:
+                scratch *= clip
+                average = self.momentum.average.numpy()[start : start + BLOCK]
+                average *= DECAY
+                average += blend.rate * scratch
+                scratch *= blend.own
+                scratch += blend.averaged * average
+                scratch *= learning_rate
+            parameters -= scratch
+            if measure_update:
+                squares += float(np.add.reduce(np.square(scratch, out=scratch)))
+        return norm, math.sqrt(squares) if measure_update else None
 
 
 def _compute_norm(vector: Array, *, squares: Array) -> float:
