@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import tempfile
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -37,7 +38,8 @@ class GpuLearner(contextlib.ExitStack):
             agent = self.agent = Agent(made, made.learner(0), device=device, threads=threads)
         self.callback(agent.close)
         self.callback((loop := LoopThread()).stop)
-        parts = {"plan": made, "me": made.learner(0), "flat": agent.flat, "device": device, "traits": agent.traits}
+        traits = replace(agent.traits, stands_for_ring=bool(made.spec.hyperparameters.rolling_window))
+        parts = {"plan": made, "me": made.learner(0), "flat": agent.flat, "device": device, "traits": traits}
         folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
         setup = Setup(**parts, loop=loop, incarnation=1, learner_dir=folder, stopping=bool, make_state=bytes)
         algorithm = self.algorithm = agent.make_algorithm(setup)

@@ -66,11 +66,11 @@ def test_a_step_of_atari_is_one_graph_and_one_wait_and_so_is_an_update(groups) -
 def test_a_step_of_drones_has_no_wait_but_the_simulators_own(window) -> None:
     hyper = {"rolloutLength": T, "epochs": 2, "minibatches": 4, "rollingWindow": window, "discount": 0.5}
     environment = {"id": DRONES, "simulators": 8, "kwargs": {"device": "cuda"}, "infoSums": ["terms"]}
-    (waits, replays, _), steps = count({"environment": environment, "hyperparameters": hyper}, 4)
+    (waits, replays, _), steps = count({"environment": environment, "hyperparameters": hyper}, 6)
     segments = 4 if window else 1
     assert sorted(steps[:, 0])[: T - segments] == [1] * (T - segments)  # the `nonzero` of `Drones.step`
-    assert waits <= T + 3 * segments + 1  # rewards, advantages and gradient norms; the KL
-    assert replays == T + 8 + 2 * segments  # actions and gradient steps; values and returns
+    assert waits <= T + 3 * segments + 1, waits  # rewards, advantages and gradient norms; the KL
+    assert replays == T + 8 + 2 * segments, replays  # actions and gradient steps; values and returns
 
 
 @on_fake_gpu
@@ -83,8 +83,9 @@ def test_the_queued_steps_of_a_simulator_on_the_gpu_give_the_rollouts_and_episod
         with mock.patch.object(VectorSimulators, "can_queue", can_queue), GpuLearner(fields) as learner:
             learner.train(3)
             assert learner.stepper.can_queue == can_queue
-            results.append((learner.agent.flat.vector.tolist(), learner.stepper.simulators.pop_episodes()))
-    assert results[0] == results[1]
+            results.append((learner.agent.flat.vector.cpu(), learner.stepper.simulators.pop_episodes()))
+    torch.testing.assert_close(results[0][0], results[1][0], rtol=0, atol=0)
+    assert results[0][1] == results[1][1]
     assert {each.info["terms.time/sum"] for each in results[1][1]} == {3, 6, 10}
 
 

@@ -43,6 +43,7 @@ def train(fields, graphs):
             learner.train(2)
             state, description = learner.save(), learner.agent.backend.describe()
     assert not torch.equal(vector, first)
+    assert (learner.algorithm.mode.update == "window") == ("rollingWindow" in fields["hyperparameters"])
     return {"vector": vector, **learner.algorithm.checkpoint_tensors()}, description
 
 
