@@ -10,6 +10,7 @@ import os
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import gymnasium
 import numpy as np
 import pytest
 from ale_py.vector_env import AtariVectorEnv
@@ -387,3 +388,4 @@ def test_groups_that_take_turns_play_the_games_of_one_batch() -> None:
     assert len(played[0]) == 3
     whole.close()
     groups.close()  # with steps under way
+    assert "autoreset_mode" not in gymnasium.vector.VectorEnv.metadata

@@ -10,6 +10,7 @@ This module handles the following pitfalls of that environment, and each has a t
 * The step after a real end ignores its action, so it is marked invalid.
 * Its default thread count depends on the machine and ignores the container's quota, so the count is always passed.
 * Its `close` leaves the threads running. They end with the native object, so the reference to it is dropped.
+* It writes its autoreset mode into the `metadata` that all vector environments inherit, so it gets its own.
 * The native code rejects seeds of 2**31 and above, so seeds wrap around.
 
 Observations are uint8 `[B, 4, 84, 84]`: four greyscale frames, newest last. Colour frames take three channels each,
@@ -71,6 +72,8 @@ _BOUNDS: Final[dict[str, tuple[float, float]]] = {
 
 _PYTHON_ONLY: Final = frozenset({"obs_type", "mode", "difficulty"})
 _SEEDS: Final = 2**31
+
+AtariVectorEnv.metadata = {}
 
 
 class AtariSimulators(WithoutAttributes):
