@@ -152,6 +152,8 @@ def main() -> None:
     sizes = "full sizes" if device == "cuda" else "small sizes on the CPU"
     print("; ".join([f"{cores} cores", description, sizes, *options.set]), flush=True)
     done: list[Record] = []
+    scratch = tempfile.TemporaryDirectory(ignore_cleanup_errors=True)
+    os.environ["TMPDIR"] = scratch.name  # killed programs leave their temporary files
     try:
         for name in dict.fromkeys(name for each in options.only for name in fnmatch.filter(rows, each)):
             done.append(result := measure(rows[name], options, gpu))
@@ -163,6 +165,7 @@ def main() -> None:
         raise SystemExit(130) from None
     finally:
         lines.close()
+        scratch.cleanup()
         if done:
             print(f"\n{results.format_table(done)}")
     sys.exit(any("log" in each for each in done))
