@@ -68,7 +68,7 @@ def measure(size: dict[str, Any], rounds: int) -> dict[str, Any]:
         def train() -> None:
             for _ in range(CALL_STEPS):
                 learner.rule.step(learner.experience, hyper.learning_rate, 1.0)
-            learner.rule.finish_steps(learner.experience)
+            learner.rule.pause(learner.experience)
 
         sizes: dict[str, Any] = {
             "actor": [
