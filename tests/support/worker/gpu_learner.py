@@ -19,6 +19,7 @@ from gala_worker.backends import choice
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture, restore
 from gala_worker.rollout import Hooks
+from gala_worker.system.hardware.device import configure_torch
 from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.training.agent import Agent
 
@@ -34,13 +35,15 @@ class GpuLearner(contextlib.ExitStack):
         spec = {"seed": 1, "learners": 1, "totalSteps": 100_000, **fields}
         run = parse({"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "run"}, "spec": spec})
         made, device = plan(run, uid="run", address=lambda rank: NO_ADDRESS), torch.device("cuda", 0)
+        configure_torch(device)
         with mock.patch.object(choice, "MAX_NUMPY_WORK", 0):
             agent = self.agent = Agent(made, made.learner(0), device=device, threads=threads)
         self.callback(agent.close)
         self.callback((loop := LoopThread()).stop)
         traits = replace(agent.traits, stands_for_ring=bool(made.spec.hyperparameters.rolling_window))
         parts = {"plan": made, "me": made.learner(0), "flat": agent.flat, "device": device, "traits": traits}
-        folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        folder = Path(self.enter_context(tempfile.TemporaryDirectory())) / names.learner_directory(0)
+        folder.mkdir()
         setup = Setup(**parts, loop=loop, incarnation=1, learner_dir=folder, stopping=bool, make_state=bytes)
         algorithm = self.algorithm = agent.make_algorithm(setup)
         algorithm.open(resumes=state is not None)
