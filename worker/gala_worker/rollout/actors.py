@@ -76,10 +76,22 @@ class Actor:
         distribution, own = self._policy.actions, self._columns[rows]
         noise = distribution.advance_noise(own, len(self._columns), self._generator)
         memory = None if self.state is None else (torch.as_tensor(starts), torch.from_numpy(own))
-        choice, converted = self._choose_step(observations, memory, noise)
+        if memory is None and not isinstance(rows, slice):
+            choice, converted = self._choose_padded(observations, noise), None
+        else:
+            choice, converted = self._choose_step(observations, memory, noise)
         if converted is None:
             return choice, distribution.to_environment(torch.from_numpy(download([choice.actions])[0]))
         return choice, converted
+
+    def _choose_padded(self, observations: Tensor, noise: Tensor | None) -> ActionChoice:
+        """Choose for independent simulators, which answer in any number. A GPU needs a graph for each batch size."""
+        num = len(observations)
+        if len(order := self._backend.pad(torch.arange(num))) == num:
+            return self._choose_step(observations, None, noise)[0]
+        order = upload(order, self._backend.device)
+        choice, _ = self._choose_step(observations[order], None, None if noise is None else noise[order])
+        return choice._make(None if each is None else each[:num] for each in choice)
 
     @torch.no_grad()
     def _choose(

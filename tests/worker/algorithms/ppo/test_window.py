@@ -136,15 +136,15 @@ def test_independent_simulators_do_so_on_a_gpu():
 @on_fake_gpu
 def test_acting_on_a_gpu_uses_few_batch_sizes():
     policy = make_policy(spaces.Box(-1, 1, (3,)), spaces.Box(-1, 1, (1,)), Policy(**RAW), seed=1).to("cuda")
-    actor, sizes = Actor(policy, backend_of(policy), torch.Generator("cuda"), num_simulators=12), set()
-    observations, starts = torch.rand(12, 3).cuda(), np.zeros(12, bool)
+    actor, sizes = Actor(policy, backend_of(policy), torch.Generator("cuda"), num_simulators=32), set()
+    observations, starts = torch.rand(32, 3).cuda(), np.zeros(32, bool)
     policy.trunk.register_forward_pre_hook(lambda module, inputs: sizes.add(len(inputs[0])))
     actor.begin(is_fixed=False)
-    expected = actor.act(observations, starts, np.arange(12))[0].parameters.cpu()
-    for num in range(1, 12):
+    expected = actor.act(observations, starts, np.arange(32))[0].parameters.cpu()
+    for num in range(1, 32):
         found = actor.act(observations[:num], starts[:num], np.arange(num))[0].parameters.cpu()
         torch.testing.assert_close(found, expected[:num])
-    assert sizes == {1, 2, 4, 8, 12}
+    assert sizes == {*range(1, 9), 10, 12, 14, 16, 20, 24, 28, 32}
 
 
 @pytest.mark.slow
