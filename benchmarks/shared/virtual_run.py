@@ -29,7 +29,7 @@ from gala import names
 from gala.plan import Address, plan
 from gala.spec import parse
 from gala_worker.algorithms import gossiping
-from gala_worker.algorithms.base import Algorithm, Setup
+from gala_worker.algorithms.base import Algorithm, Setup, StepKeeper
 from gala_worker.algorithms.catch_up import CatchUp
 from gala_worker.baselines.allreduce import a2c
 from gala_worker.checkpointing import checkpoint
@@ -143,7 +143,8 @@ class VirtualRun(contextlib.ExitStack):
         """Write each learner's checkpoint, as a stop at this moment would."""
         for (agent, algorithm, counters), generator in zip(self.learners, self._generators, strict=True):
             algorithm.refresh_progress()
-            algorithm.before_checkpoint()
+            if isinstance(algorithm, StepKeeper):
+                algorithm.before_checkpoint()
             state = capture(agent.flat, algorithm.checkpoint_tensors(), counters, generator)
             checkpoint.save(algorithm.setup.learner_dir / names.CHECKPOINTS_DIRECTORY, state)
 

@@ -30,6 +30,7 @@ from gala_worker.algorithms.updates.losses import (
 )
 from gala_worker.algorithms.updates.returns import compute_targets
 from gala_worker.backends.cpu.backend import CpuBackend
+from gala_worker.backends.cpu.cache.rollout import ActivationCache
 from gala_worker.environments import make_simulators
 from gala_worker.model import PolicyNetwork, make_policy
 from gala_worker.model.batch import forward_batch
@@ -223,7 +224,12 @@ def gradient_of_the_first_step(learner: Learner, rollout: Rollout) -> Tensor:
         discount=hyper.discount,
         gae_lambda=hyper.gae_lambda,
     )
-    parameters, values = rollout.cache.replay()
+    recording = rollout.recording
+    cache = ActivationCache(learner.policy, *rollout.valid.shape)
+    cache.begin(recording.state)
+    for observations, starts in zip(recording.observations[:-1], recording.starts[:-1], strict=True):
+        cache.act(observations, starts)
+    parameters, values = cache.replay()
     log_prob = distribution.log_prob(parameters, rollout.actions)
     valid = rollout.valid
     chosen = advantages[valid]
