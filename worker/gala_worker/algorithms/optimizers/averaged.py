@@ -24,10 +24,11 @@ class AveragedAdam:
 
     def __init__(self, parameters: Iterable[Tensor], backend: Backend, *, rate: float) -> None:
         self._parameters, self._rate = list(parameters), rate
-        self._values = merge_views(self._parameters)
-        self._saved = [torch.empty_like(each) for each in self._values]
-        self._lead = self._values[0].new_zeros(sum(map(len, self._values)))
-        self._leads = torch.split(self._lead, [*map(len, self._values)])
+        values = merge_views(self._parameters)
+        self._lead = values[0].new_zeros(sum(map(len, values)))
+        leads = torch.split(self._lead, [*map(len, values)])
+        self._spans = [(each, lead, torch.empty_like(each)) for each, lead in zip(values, leads, strict=True)]
+        """The average, the lead and room for a copy, for each stretch of parameters in memory."""
         parts = torch.split(self._lead, [each.numel() for each in self._parameters])
         self._views = {id(each): (each.detach(), part) for each, part in zip(self._parameters, parts, strict=True)}
         """Each parameter's average and lead."""
@@ -38,15 +39,18 @@ class AveragedAdam:
         self, compute_loss: Callable[[], Tensor], learning_rate: Number, max_gradient_norm: Number
     ) -> tuple[Tensor, SupportsFloat]:
         """Take a step on the loss at the iterate. Return that loss and its gradient's norm; see `Adam.step`."""
-        torch._foreach_copy_(self._saved, self._values)
-        torch._foreach_add_(self._values, self._leads)
+        for values, lead, saved in self._spans:
+            saved.copy_(values)
+            values.add_(lead)
         try:
             loss = compute_loss()
             gradient = torch.cat([each.flatten() for each in torch.autograd.grad(loss, self._parameters)])
         finally:
-            torch._foreach_copy_(self._values, self._saved)
+            for values, _, saved in self._spans:
+                values.copy_(saved)
         norm = self._adam.step(gradient, learning_rate=learning_rate, max_gradient_norm=max_gradient_norm)
-        torch._foreach_add_(self._values, self._leads, alpha=self._rate)
+        for values, lead, _ in self._spans:
+            values.add_(lead, alpha=self._rate)
         self._lead.mul_(1 - self._rate)
         return loss.detach(), norm
 

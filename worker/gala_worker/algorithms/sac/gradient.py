@@ -27,11 +27,14 @@ class SacGradient:
         temperature = critics.log_temperature.detach().exp() * terms.cooling
         actor_inputs, next_actor_inputs = batch.actor_inputs.chunk(2)
         critic_inputs, next_critic_inputs = batch.critic_inputs.chunk(2)
-        noise, next_noise = batch.noise.chunk(2)
+        with torch.no_grad():
+            next_parameters = self._run_actor(next_actor_inputs)
+        parameters, action_size = self._run_actor(actor_inputs), batch.actions.shape[1]
+        sampled = self._policy.actions.reparameterise(torch.cat((parameters, next_parameters)), batch.noise)
+        (actions, next_actions), (log_probs, next_log_probs) = (each.chunk(2) for each in sampled)
 
         # The critics approach the reward plus the soft value of the next observation.
         with torch.no_grad():
-            next_actions, next_log_probs, _ = self._act(next_actor_inputs, next_noise)
             lower = critics(self._read_features(next_critic_inputs), next_actions, critics.target).amin(0)
         features = self._read_features(critic_inputs)
         outputs = critics(features, batch.actions, critics.online)
@@ -42,24 +45,24 @@ class SacGradient:
         critic_loss = (errors + (outputs - outputs.detach())).square().mean()  # an error's slope is 1
 
         # The actor raises the mean of the critics' outputs, and its entropy.
-        actions, log_probs, means = self._act(actor_inputs, noise)
         values = critics(features.detach(), actions, self._online)
-        actor_loss = temperature * log_probs.mean() - values.mean()
+        log_prob = log_probs.mean()
+        actor_loss = temperature * log_prob - values.mean()
         if terms.pull is not None:
+            means = parameters[:, :action_size]
             actor_loss = actor_loss + (NOISE_PULL * actions.square() + terms.pull * means.square()).sum(1).mean()
 
         # The temperature rises while the entropy is below its target.
-        entropy = -log_probs.detach().mean()
-        temperature_loss = critics.log_temperature * (entropy - terms.target_entropy * noise.shape[1])
+        entropy = -log_prob.detach()
+        temperature_loss = critics.log_temperature * (entropy - terms.target_entropy * action_size)
 
         self._flat.differentiate(critic_loss + actor_loss + temperature_loss)
         torch.stack((critic_loss.detach(), actor_loss.detach(), entropy), out=self._losses)
 
-    def _act(self, inputs: torch.Tensor, noise: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor, torch.Tensor]:
-        """Return the policy's actions [N, D], their log-densities [N], and their means [N, D] before the tanh."""
+    def _run_actor(self, inputs: torch.Tensor) -> torch.Tensor:
+        """Return the parameters [N, 2 D] of the actions' distributions."""
         inputs = inputs.clone()  # a user's network may change its input
-        output = self._policy.run(Inputs(inputs, inputs, None), compute_type=self._compute_type, with_value=False)
-        return *self._policy.actions.reparameterise(output.parameters, noise), output.parameters[:, : noise.shape[1]]
+        return self._policy.run(Inputs(inputs, inputs, None), compute_type=self._compute_type, with_value=False)[0]
 
     def _read_features(self, inputs: torch.Tensor) -> torch.Tensor:
         return self._policy.run_critic_trunk(inputs.clone(), self._compute_type)
