@@ -29,10 +29,11 @@ def test_a_learner_trains_and_resumes_and_waits_only_when_a_round_begins(fields)
 
     def count_waits(*arguments):
         before = fake_cuda.count_host_waits()
-        step(*arguments)
+        norms = step(*arguments)
         waits.append(fake_cuda.count_host_waits() > before)
+        return norms
 
-    fields = fields | {"algorithm": "GALA-MB", "worker": {"gpus": 1}}
+    fields = fields | {"algorithm": "GALA-MB", "worker": {"gpus": 1, "cudaGraphs": True}}
     fields["hyperparameters"] = {"gradientStepsPerStep": 0.0625, "rolloutLength": 1}
     with tempfile.TemporaryDirectory() as name, mock.patch.object(ModelBasedRule, "step", count_waits):
         for steps in (sac_cases.STEPS, sac_cases.STEPS + 16):

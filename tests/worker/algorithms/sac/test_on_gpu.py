@@ -34,16 +34,18 @@ def test_a_learner_trains_and_resumes_and_its_gradient_steps_do_not_wait(observa
 
     def count_waits(*arguments):
         before = fake_cuda.count_host_waits()
-        losses = step(*arguments)
+        norm = step(*arguments)
         waits.append(fake_cuda.count_host_waits() - before)
-        return losses
+        return norm
 
     with tempfile.TemporaryDirectory() as name, mock.patch.object(SAC, "step", count_waits):
         for steps in (sac_cases.STEPS, sac_cases.STEPS + 16):
-            sac_cases.train(Path(name), observations, policy=policy, worker={"gpus": 1}, totalSteps=steps)
+            sac_cases.train(
+                Path(name), observations, policy=policy, worker={"gpus": 1, "cudaGraphs": True}, totalSteps=steps
+            )
         last, (resumed,) = read_run(Path(name)).learners[0].last, events(Path(name), "resumed")
     assert (resumed["device"], last["bufferSteps"], last["skippedUpdates"]) == ("cuda:0", steps, 0)
-    assert waits == [0] * 6
+    assert [each > 0 for each in waits] == [False, False, True, True, False, False]  # a capture, and its check
 
 
 def measure_difference(**policy):
