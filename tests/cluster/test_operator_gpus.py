@@ -42,10 +42,10 @@ def test_learners_get_a_gpu_each_and_another_waits_while_they_learn(cluster, nam
 
 @pytest.mark.usefixtures("operator")
 @pytest.mark.timeout(600, func_only=True)
-def test_a_run_that_needs_its_gpu_and_cannot_use_it_fails_and_frees_it(namespace):
+def test_a_run_that_needs_its_gpu_and_cannot_use_it_fails_and_frees_it(namespace, until):
     run = yaml.safe_load((PROJECT / "examples/cluster/pong.yaml").read_text())
     run["spec"]["learners"] = run["spec"]["environment"]["simulators"] = 1
     run["spec"]["worker"] = {"gpus": 1, "resources": {"requests": {"cpu": "50m", "memory": "300Mi"}}}
     namespace.apply(run)
     assert "the pod cannot use its GPU" in namespace.wait_state("pong", "Failed", seconds=400)["message"]
-    assert all(pod["status"]["phase"] == "Failed" for pod in namespace.pods("pong").values())
+    until("no pod runs", lambda: all(pod["status"]["phase"] == "Failed" for pod in namespace.pods("pong").values()))
