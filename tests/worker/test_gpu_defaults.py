@@ -121,3 +121,11 @@ def test_an_unusable_gpu_that_is_not_needed_is_no_problem(tmp_path, monkeypatch,
     _, status, _ = train(tmp_path, in_cluster=in_cluster)
     assert (status["gpuProblem"], Kind.GPU_NOT_NEEDED in dict(read_notices(status))) == ("", in_cluster)
     assert "computing on the CPU" not in caplog.text
+
+
+@on_gpu
+def test_atari_trains_on_the_cpu_beside_a_gpu_that_the_build_has_no_kernels_for(tmp_path):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(device, "_try_kernel", lambda gpu: "no kernels")
+        _, status, record = train(tmp_path, environment={"id": "ALE/Pong-v5", "simulators": 2})
+    assert (status["device"], status["gpuProblem"], record["updates"]) == ("cpu", "no kernels", 8)

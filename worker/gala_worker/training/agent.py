@@ -49,7 +49,7 @@ from gala_worker.model.networks.network import SmallCnn
 from gala_worker.model.policy import SquashedActor
 from gala_worker.model.scaling import has_wide_range
 from gala_worker.rollout import Collector, Consumer, Hooks, Stepper
-from gala_worker.system.hardware.device import choose_threads
+from gala_worker.system.hardware.device import choose_threads, settle_device
 from gala_worker.system.user_code import debugging
 from gala_worker.system.user_code.seeding import seed_global_rngs
 from gala_worker.system.user_code.source_hashes import SourceHashes
@@ -101,7 +101,7 @@ def _make_training_simulators(
     if (
         is_native
         and not needs_python(resolve_options(environment))
-        and (groups := count_emulator_groups(device, num, threads))
+        and (groups := count_emulator_groups(settle_device(device), num, threads))
     ):
         return EmulatorGroups(environment, num, threads=threads, groups=groups)
     return make_simulators(environment, num, threads=threads, **options)
@@ -182,7 +182,8 @@ class Agent:
                 policy,
                 device,
                 num_rows=self._simulators.num_simulators,
-                simulates_on_gpu=is_batched and self.simulates_on_gpu,  # single ones answer through the host
+                # Single simulators answer through the host anyway, and a CPU's backend cannot act in groups.
+                simulates_on_gpu=(is_batched and self.simulates_on_gpu) or isinstance(self._simulators, EmulatorGroups),
             )
             memory.add_network(policy, self.backend.device)
             policy.to(self.backend.device)

@@ -93,7 +93,7 @@ class AtariSimulators(WithoutAttributes):
             raise SimulatorError(
                 f"spec.environment.kwargs: {environment.id} does not accept {environment.kwargs}: {reason}"
             ) from error
-        if options.get("continuous") and len(self._env.ale.get_action_set()) < len(ale_py.Action):
+        if options.get("continuous") and len(self._env.ale.get_action_set()) < len(ale_py.Action.__members__):
             # ale-py would take an action's number for its index: it plays another one, or hangs.
             raise SimulatorError(f"spec.environment.kwargs.continuous: {environment.id} lacks some actions; remove it")
         self.num_simulators = num

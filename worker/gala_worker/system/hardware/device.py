@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import torch
 
@@ -156,11 +156,11 @@ def configure_torch(device: torch.device) -> None:
             torch.cuda.set_device(device)
 
 
-def call_with_denormals[Result](function: Callable[..., Result], *arguments: object) -> Result:
+def call_with_denormals(step: Callable[[Any], Any], actions: object) -> Any:
     """Call a user's simulator with the arithmetic that it would have without `configure_torch`."""
     torch.set_flush_denormal(False)
     try:
-        return function(*arguments)
+        return step(actions)
     finally:
         torch.set_flush_denormal(True)
 
