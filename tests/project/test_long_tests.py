@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import sys
 
 import pytest
 
@@ -11,20 +12,74 @@ from long_tests import GROUPS, PROJECT, Group
 
 @pytest.mark.parametrize("group", GROUPS, ids=lambda group: group.name)
 def test_a_group_names_tests_and_subjects_that_exist(group):
-    for test in group.tests + group.in_ci:
+    for test in group.tests + group.variations + group.in_ci:
         path, _, function = test.partition("[")[0].partition("::")
         assert (PROJECT / path).exists()
-        assert not function or re.search(
+        assert function in ("", "*") or re.search(
             rf"(def|class) {function.rpartition('::')[2]}[(:]", (PROJECT / path).read_text()
         )
         assert path.startswith("tests/cluster/") == group.needs_node
     assert [subject for subject in group.subjects if not any(PROJECT.glob(subject.removeprefix(":!")))] == []
 
 
+def test_the_background_tests_exist():
+    names = re.findall(r"^tests/.*", (PROJECT / ".ci/background-tests.txt").read_text(), re.MULTILINE)
+    assert names
+    assert [name for name in names if not (PROJECT / name).exists()] == []
+
+
 def test_only_whole_names_match():
     group = Group("some", ["a", "b.py", "c.py::one", "d.py::one[x]"], [], in_ci=["c.py::one[y]"])
     assert all(map(group.has, ["a/b.py::one", "b.py::one", "c.py::one", "c.py::one[x]", "d.py::one[x]"]))
     assert not any(map(group.has, ["ab/b.py::one", "c.py::one_more", "c.py::one[y]", "d.py::one[y]"]))
+
+
+def test_a_star_stands_for_any_text():
+    group = Group("some", ["a.py::*[old*"], [])
+    assert all(map(group.has, ["a.py::one[old]", "a.py::Class::two[old-x]"]))
+    assert not any(map(group.has, ["a.py::one", "a.py::one[new-old]", "b.py::one[old]"]))
+
+
+def test_no_group_takes_a_test_that_another_keeps_in_ci():
+    kept = [test for group in GROUPS for test in group.in_ci]
+    assert [(group.name, test) for group in GROUPS for test in kept if group.has(test, is_first_case=True)] == []
+
+
+SAMPLE = """
+import pytest
+
+@pytest.mark.parametrize("case", ["quick", *(pytest.param(name, marks=pytest.mark.slow) for name in "xyz")])
+def test_varied(case): ...
+
+@pytest.mark.slow
+def test_single(): ...
+"""
+
+
+@pytest.mark.slow
+def test_ci_keeps_the_first_slow_case_and_named_ones_and_the_group_runs_the_others(tmp_path):
+    for name in "abc":
+        (tmp_path / f"test_{name}.py").write_text(SAMPLE)
+    group = Group(
+        "some",
+        ["test_b.py"],
+        [],
+        in_ci=["test_a.py::test_varied[z]", "test_b.py::test_varied"],
+        variations=["test_a.py"],
+    )
+    program = (
+        f"import sys; sys.path.append({str(PROJECT / 'tests/support')!r}); import long_tests, pathlib, pytest;"
+        f"long_tests.GROUPS = [long_tests.{group!r}]; long_tests.PROJECT = pathlib.Path.cwd(); pytest.main()"
+    )
+
+    def collect(option):
+        options = ["--disable-plugin-autoload", "-p", "suite_parts", "--collect-only", "-q", option]
+        output = subprocess.check_output([sys.executable, "-c", program, *options], cwd=tmp_path, text=True)
+        return " ".join(map("".join, re.findall(r"^test_(.)\.py::test_(?:varied)?(\S+)$", output, re.MULTILINE)))
+
+    assert collect("--part=quick") == "a[quick] b[quick] c[quick]"
+    assert collect("--part=slow") == "a[x] a[z] asingle b[x] c[x] c[y] c[z] csingle"
+    assert collect("--long-group=some") == "a[y] b[y] b[z] bsingle"
 
 
 @pytest.fixture

@@ -1,10 +1,12 @@
 """Runs the groups of tests/long-tests.toml. Records the subjects with which each has passed, and its CPU seconds."""
 
 import argparse
+import functools
 import hashlib
 import json
 import math
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -16,28 +18,41 @@ PROJECT = Path(__file__).parents[2]
 PASSED = PROJECT / "tests/long-tests-passed.json"
 
 
+@functools.cache
+def _compile(*names: str) -> re.Pattern[str]:
+    """Return a pattern for the ids of the tests that have one of these names, or are inside one."""
+    either = "|".join(re.escape(name).replace(r"\*", ".*") for name in names)
+    return re.compile(rf"(?:{either})(?:/|::|\[|$)")
+
+
 @dataclass(frozen=True)
 class Group:
     name: str
     tests: list[str]
     subjects: list[str]
     in_ci: list[str] = field(default_factory=list)
-
+    variations: list[str] = field(default_factory=list)
     for_release: bool = False
 
     @property
-    def needs_node(self) -> bool:
-        return any(test.startswith("tests/cluster/") for test in self.tests)
+    def paths(self) -> list[str]:
+        """The files and folders of the tests."""
+        return [test.partition("::")[0] for test in self.tests + self.variations]
 
-    def has(self, test_id: str) -> bool:
-        """Whether the group names this test, its function, its file or a folder above it, and not in `in_ci`."""
-        prefixes = tuple(test + end for test in self.tests for end in ("/", "::", "["))
-        return f"{test_id}[".startswith(prefixes) and test_id not in self.in_ci
+    @property
+    def needs_node(self) -> bool:
+        return any(path.startswith("tests/cluster/") for path in self.paths)
+
+    def has(self, test_id: str, is_first_case: bool = False) -> bool:
+        """Whether the test is one of the group's. A test without parameters is the first case of its function."""
+        if test_id in self.in_ci or (is_first_case and test_id.partition("[")[0] in self.in_ci):
+            return False
+        return bool(_compile(*self.tests, *(() if is_first_case else self.variations)).match(test_id))
 
     def compute_digest(self) -> str:
         """Return a hash of the list of tests, and of the subjects and test files in the working tree."""
-        digest = hashlib.sha256(repr(self.tests + self.in_ci).encode())
-        for name in list_files(*self.subjects, *(test.partition("::")[0] for test in self.tests)):
+        digest = hashlib.sha256(repr(self.tests + self.in_ci + self.variations).encode())
+        for name in list_files(*self.subjects, *self.paths):
             digest.update(name.encode() + hashlib.sha256((PROJECT / name).read_bytes()).digest())
         return digest.hexdigest()[:16]
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from long_tests import GROUPS
+from long_tests import GROUPS, PROJECT
 
 SLOW_MARKERS = ("slow", "processes", "learning", "conda", "cluster")
 SLOW_FOLDERS = [Path(__file__).parents[1] / name for name in ("api_server", "benchmarks", "cluster", "hosts")]
@@ -32,21 +32,28 @@ def get_id(item):
     return f"{item.parent.nodeid}::{item.name}"  # xdist appends its own group to the item's id
 
 
-def find_groups(item):
-    """Return the names of the groups of long tests that list the test."""
-    test_id = get_id(item)
-    return {group.name for group in GROUPS if group.has(test_id)}
+def find_first_cases(items):
+    """Return the first case of each function, among those that `make test` leaves out."""
+    return set({get_id(item).partition("[")[0]: item for item in reversed(items) if not is_quick(item)}.values())
 
 
-def is_selected(item, config):
-    if groups := config.getoption("long_group"):
-        return not find_groups(item).isdisjoint(groups)
+def is_selected(item, is_first_case, config):
+    """Whether the options ask for the test. A group runs a quick test only if `tests` lists it."""
+    if names := config.getoption("long_group"):
+        return any(group.has(get_id(item), is_first_case or is_quick(item)) for group in GROUPS if group.name in names)
     if part := config.getoption("part"):
-        return part == ("quick" if is_quick(item) else "long" if find_groups(item) else "slow")
+        if is_quick(item):
+            return part == "quick"
+        return part == "slow" and not any(group.has(get_id(item), is_first_case) for group in GROUPS)
     return True
 
 
 def pytest_ignore_collect(collection_path, config):
+    """Import no file whose tests would all be deselected."""
+    if names := config.getoption("long_group"):
+        paths = [PROJECT / path for group in GROUPS if group.name in names for path in group.paths]
+        is_needed = any(path.is_relative_to(collection_path) or collection_path.is_relative_to(path) for path in paths)
+        return None if is_needed else True
     return True if config.getoption("part") == "quick" and collection_path in SLOW_FOLDERS else None
 
 
@@ -54,7 +61,7 @@ def check_kept_cases(items):
     """Refuse a case of `in_ci` that has been renamed, since its function would leave CI unnoticed."""
     ids = set(map(get_id, items))
     functions = {test_id.partition("[")[0] for test_id in ids}
-    for case in (case for group in GROUPS for case in group.in_ci):
+    for case in (case for group in GROUPS for case in group.in_ci if "[" in case):
         if case not in ids and case.partition("[")[0] in functions:
             raise pytest.UsageError(f"tests/long-tests.toml: in_ci names {case}, which does not exist")
 
@@ -63,10 +70,12 @@ def check_kept_cases(items):
 def pytest_collection_modifyitems(config, items):
     if config.getoption("part"):
         check_kept_cases(items)
-    yield  # to the hooks that add markers
+    as_written = items.copy()
+    yield  # to the hooks that add markers and change the order
+    first_cases = find_first_cases(as_written)
     selected, others = [], []
     for item in items:
-        (selected if is_selected(item, config) else others).append(item)
+        (selected if is_selected(item, item in first_cases, config) else others).append(item)
     items[:] = selected
     config.hook.pytest_deselected(items=others)
 
