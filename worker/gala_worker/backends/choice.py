@@ -18,12 +18,14 @@ from gala_worker.system.hardware.device import choose_compute_type, settle_devic
 
 MAX_NUMPY_WORK: Final = 3_000_000
 """NumPy is faster than a GPU while parameters x simulators x epochs is at most this."""
+MIN_GROUP: Final = 16
+"""A smaller group of emulators steps in less time than the learner needs to act for the other."""
 FIELD: Final = "spec.worker.cudaGraphs"
 
 
 def count_emulator_groups(device: torch.device, simulators: int, threads: int) -> int:
     """Return the groups in which native emulators take turns; 0 if they step only while the learner waits for them."""
-    return 0 if device.type == "cpu" else 2 if simulators >= 2 * threads else 1
+    return 0 if device.type == "cpu" else 2 if simulators >= 2 * max(threads, MIN_GROUP) else 1
 
 
 def needs_gpu(spec: RunSpec, policy: PolicyNetwork, *, num_rows: int, simulates_on_gpu: bool) -> bool:

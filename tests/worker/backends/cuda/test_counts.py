@@ -10,6 +10,7 @@ import torch
 
 import fake_cuda
 from gala_worker.algorithms.optimizers.adam import Adam
+from gala_worker.backends import choice
 from gala_worker.backends.cpu.numpy_optimizers import NumpyAdam
 from gala_worker.backends.cuda import graph
 from gala_worker.environments.vector import VectorSimulators
@@ -55,7 +56,8 @@ def count(fields, updates=9, threads=1):
 @on_fake_gpu
 def test_a_step_of_atari_is_one_graph_and_one_wait_and_so_is_an_update(groups) -> None:
     environment = {"id": "ALE/Pong-v5", "simulators": 2, "kwargs": {"img_height": 36, "img_width": 36}}
-    (waits, replays, others), steps = count({"algorithm": "GALA-A2C", "environment": environment}, 5, 3 - groups)
+    with mock.patch.object(choice, "MIN_GROUP", 1):
+        (waits, replays, others), steps = count({"algorithm": "GALA-A2C", "environment": environment}, 5, 3 - groups)
     assert waits == replays == 5 * groups + 1
     assert (steps[:, :2] == 1).all()
     assert others <= 12 * 5 * groups + 30

@@ -1,8 +1,11 @@
 """Seeded learners of A2C and PPO on a GPU get the same weights with graphs as without."""
 
+from unittest import mock
+
 import pytest
 import torch
 
+from gala_worker.backends import choice
 from gpu_learner import DRONES, GpuLearner
 from gpu_process import on_gpu
 
@@ -35,7 +38,7 @@ def train(fields, graphs):
     """Return the weights and the optimiser's state after updates, a mix and a resume, and the mode's description."""
     fields, state = fields | {"totalSteps": 1000, "worker": {"cudaGraphs": graphs}}, None
     for _ in range(2):
-        with GpuLearner(fields, state) as learner:
+        with mock.patch.object(choice, "MIN_GROUP", 1), GpuLearner(fields, state) as learner:
             vector = learner.agent.flat.vector
             first = vector.clone()
             learner.train(4)

@@ -39,7 +39,9 @@ class Watch(TorchDispatchMode):
         waits = not _WAITS.isdisjoint(func.tags) and func is not torch.ops.aten.index.Tensor
         if "index" in func.__name__ and any(each.dtype is torch.bool for each in _list_tensors(args[1:2])):
             waits = True
-        if waits or not all(each.is_cuda for each in (*inputs, *outputs)):
+        reads_gpu, on_host = any(it.is_cuda for it in inputs), [it for it in (*inputs, *outputs) if not it.is_cuda]
+        # A scalar on the host is passed to a kernel by value, like any constant.
+        if any(it.ndim for it in on_host) or (reads_gpu and (waits or not all(it.is_cuda for it in outputs))):
             self.obstacle = self.obstacle or f"needs the host in {func.overloadpacket.__name__}"
         self._created |= {*map(_locate, outputs)} - {*map(_locate, inputs)}
         return result
