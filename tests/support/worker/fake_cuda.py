@@ -189,26 +189,21 @@ class _Graph:
     """Operations on the tensors of the capture, with its numbers."""
 
     def __init__(self):
-        self._operations, self._generators = [], []
-
-    def register_generator_state(self, generator):
-        self._generators.append(generator)
+        self._operations = []
 
     def pool(self):
         return 0, 1
 
     def capture_begin(self, pool=None, capture_error_mode="global"):
         self._created, self._earlier = set(), {}
-        self._rng_states = [
-            (it, torch._C.Generator.get_state(it)) for it in (torch.default_generator, *self._generators)
-        ]
+        self._rng_states = {}
         _thread.capture = self
 
     def run(self, func, args, kwargs):
         """Run and record an operation. Python needs its results' shapes, so it is undone only at the end."""
-        generator = kwargs.get("generator")
-        if generator is not None and not any(generator._cdata == each._cdata for each in self._generators):
-            raise RuntimeError("Attempt to increase offset for a CUDA generator not in capture mode.")
+        generator = kwargs.get("generator") or torch.default_generator
+        if generator._cdata not in self._rng_states:
+            self._rng_states[generator._cdata] = generator, torch._C.Generator.get_state(generator)
         inputs = {_address(each): each for each in _tensors_in((args, kwargs))}
         for address, tensor in inputs.items():
             if func._schema.is_mutable and address not in self._created and address not in self._earlier:
@@ -230,7 +225,7 @@ class _Graph:
         with _disable_current_modes():
             for memory, content in self._earlier.values():
                 _as_bytes(memory).copy_(content)
-        for generator, state in self._rng_states:
+        for generator, state in self._rng_states.values():
             torch._C.Generator.set_state(generator, state)
 
     def replay(self):

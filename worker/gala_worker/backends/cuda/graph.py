@@ -121,7 +121,7 @@ class GraphedStep:
     def _capture(self, key: Hashable, inputs: FixedInputs, state: list[Tensor]) -> None:
         graph, other = torch.cuda.CUDAGraph(), next(iter(self._variants.values()), None)
         try:
-            if self._generator is not None:
+            if self._generator is not None and torch.__version__ < "2.16":  # later ones find it themselves
                 graph.register_generator_state(self._generator)
             with _on_capture_stream(self._device):
                 # Variants share their memory, since outputs are copied at once. Other threads go on using the GPU.
