@@ -19,8 +19,9 @@ def test_independent_simulators_step_while_it_learns(independent, seconds):
         (learner,) = list_learners(run)
 
         def step_slowly(step, *arguments):
-            step(*arguments)
+            norms = step(*arguments)
             run._sleep(0.2 / learner.rule.default_ratio)
+            return norms
 
         learner.rule.step = partial(step_slowly, learner.rule.step)
         run.train(FIRST_STEPS)
