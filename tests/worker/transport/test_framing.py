@@ -60,7 +60,16 @@ def test_a_chunk_encoded_by_hand_is_what_protobuf_reads(chunk):
 @given(st.builds(Chunk, u64, u32, u32, st.binary(min_size=1, max_size=300), st.none() | headers))
 def test_a_chunk_that_protobuf_wrote_is_read(chunk):
     ours = gossip_pb2.Frame.FromString(framing.encode(chunk))
-    assert framing.decode(ours.SerializeToString()) == chunk
+    decoded = framing.decode(data := ours.SerializeToString())
+    assert decoded == chunk
+    assert decoded.payload.obj is data, "the payload is not copied"
+
+
+@pytest.mark.parametrize("order", [(0, 1, 2), (1, 0), (0, 2, 1)])
+def test_a_chunks_fields_may_come_in_any_order_and_with_unknown_ones(order):
+    fields = b"\x08\x07", b"\x7a\x03abc", b"\x28\x7a"
+    body = b"".join(fields[index] for index in order)
+    assert framing.decode(bytes([0x12, len(body)]) + body) == Chunk(7, 0, 0, b"abc")
 
 
 @given(st.binary(max_size=200))

@@ -3,7 +3,8 @@
 A frame's dataclass has the fields of its protobuf message, under the same names. `_READERS` validates some by name.
 
 Parameter chunks are most of the traffic, and copying them takes CPU time from the learner. Protobuf would copy their
-payload three times when encoding, so `join_chunk` appends it. The bytes remain valid protobuf.
+payload three times when encoding, and twice when decoding, so `join_chunk` appends it and `_split_chunk` cuts it off.
+The bytes remain valid protobuf.
 """
 
 from __future__ import annotations
@@ -42,6 +43,7 @@ _CHUNK_TAG: Final = 0x12
 """Frame.chunk: field 2, length-delimited."""
 _PAYLOAD_TAG: Final = 0x7A
 """Chunk.payload: field 15, length-delimited."""
+_LENGTH_DELIMITED: Final = 2
 MAX_DETAIL: Final = 200
 """The number of characters kept from a peer's refusal text."""
 _KINDS: Final[Mapping[type, str]] = {
@@ -67,13 +69,15 @@ def encode(frame: Frame) -> bytes:
 
 def decode(data: bytes) -> Frame:
     """Decode one `Frame` message. Raises: MessageError unless it is well-formed."""
-    message = parse(pb.Frame(), data)
-    if message.HasField("chunk"):
-        chunk = message.chunk
-        header = _read_header(chunk.header) if chunk.HasField("header") else None
-        return Chunk(chunk.version, chunk.index, chunk.count, chunk.payload, header)
-    frame: Frame = read_frame(message, _KINDS)
-    return frame
+    if parts := _split_chunk(data):
+        chunk, payload = parse(pb.Chunk(), parts[0]), parts[1]
+    elif (message := parse(pb.Frame(), data)).HasField("chunk"):
+        chunk, payload = message.chunk, message.chunk.payload
+    else:
+        frame: Frame = read_frame(message, _KINDS)
+        return frame
+    header = _read_header(chunk.header) if chunk.HasField("header") else None
+    return Chunk(chunk.version, chunk.index, chunk.count, payload, header)
 
 
 def encode_request(request: StateRequest) -> bytes:
@@ -166,6 +170,29 @@ def join_chunk(tag: int, head: bytes, payload: bytes | memoryview) -> bytes:
     prefix = head + bytes([_PAYLOAD_TAG]) + _varint(len(payload))
     start = bytes([tag]) + _varint(len(prefix) + len(payload))
     return b"".join((start, prefix, payload))
+
+
+def _split_chunk(data: bytes) -> tuple[bytes, memoryview] | None:
+    """Invert `join_chunk` without copying the payload. Return None if the frame is laid out in any other way."""
+    start = position = 0
+    for _ in range(6):  # the chunk, and its five fields; each has a tag of one byte and then a varint
+        tag, number, field = data[position : position + 1], 0, position
+        for position, byte in enumerate(data[field + 1 : field + 11], field + 2):
+            number |= (byte & 0x7F) << 7 * (position - field - 2)
+            if byte < 0x80:
+                break
+        else:
+            return None
+        is_last = position + number == len(data)
+        if not field:
+            if tag[0] != _CHUNK_TAG or not is_last:
+                return None
+            start = position
+        elif tag[0] == _PAYLOAD_TAG and is_last:
+            return data[start:field], memoryview(data)[position:]
+        elif tag[0] & 7 == _LENGTH_DELIMITED:
+            position += number
+    return None
 
 
 def _varint(value: int) -> bytes:
