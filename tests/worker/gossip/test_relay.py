@@ -162,3 +162,17 @@ def test_the_default_limit_of_gala_sac_allows_its_larger_messages():
     fleet = start([1, 1], elements=310_000 // 4, is_due=False, frequent=False, relays=False, sac=True)
     fleet.network.advance(5.0)
     assert count_sent(fleet.learners[0]) == pytest.approx(5 * 2_000_000 / 310_000, abs=2)
+
+
+def test_a_late_learner_whose_offers_were_skipped_does_not_add_the_rings_steps_again():
+    periods = [1, 1, 1]
+    fleet = start(periods, frequent=False)
+    fleet.network.advance(10 * STEP)
+    late, exchange = fleet.learners[1], fleet.learners[1].peer.exchange
+    late.peer.exchange = lambda vector, is_due, **options: exchange(
+        vector, **options, is_due=False, is_affordable=False
+    )
+    fleet.network.advance(30 * STEP)
+    periods[1] = 25
+    assert fleet.network.run_until(lambda: late.peer.relay.was_late, 27 * STEP)
+    assert late.vector[-1] < 1.1 * fleet.learners[0].updates

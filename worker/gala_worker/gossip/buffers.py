@@ -98,8 +98,6 @@ class Outbox:
         """The version of the newest message started on the current stream."""
         self._unacknowledged = False
         self._shared = False
-        self._missed = self._missed_before = 0
-        """The offers that have found the edge busy since the last message was started, and before that."""
         self.replaced = 0
         self.timed_out = False
         """Set after a wait for this receiver timed out. It is not waited for until its next acknowledgement."""
@@ -119,15 +117,6 @@ class Outbox:
         """Whether a message is in flight, or queued and still on its way from a GPU."""
         return self._unacknowledged or (self._waiting is not None and not self._waiting.is_filled)
 
-    def may_queue(self, patience: float) -> bool:
-        """Count an offer that finds the edge busy. Return whether its last two messages held up `patience` at most."""
-        self._missed += 1
-        if max(self._missed, self._missed_before) <= patience:
-            return True
-        if patience and self._unacknowledged and self._waiting is not None:  # it would be old when its turn comes
-            self._waiting, self.replaced = None, self.replaced + 1
-        return False
-
     def put(self, snapshot: ParameterSnapshot) -> None:
         """Queue a snapshot, replacing any queued one."""
         self.replaced += self._waiting is not None
@@ -139,7 +128,7 @@ class Outbox:
             return None
         self._streaming, self._waiting = self._waiting, None
         self._unacknowledged = True
-        self.last_sent, self._missed, self._missed_before = self._streaming.version, 0, self._missed
+        self.last_sent = self._streaming.version
         return self._streaming
 
     def mark_shared(self) -> None:
@@ -212,6 +201,8 @@ class ReceivedMessage:
     history: Progress = field(default_factory=dict)
     """The steps in these parameters, by rank; empty if the sender does not track them."""
     retention: float = 0.0
+    network_seconds: float = 0.0
+    """An estimate of its time in the network before `began_at`: half the round trip of one chunk."""
 
 
 @dataclass(slots=True, eq=False)

@@ -254,6 +254,7 @@ class ReceiverSession(InboundSession[Frame]):
             shared,
             header.history,
             header.retention,
+            self.transit.seconds / (2 * codec.num_chunks(header.num_bytes)),
         )
         with self._peer_state.lock:
             if edge.session is not self:

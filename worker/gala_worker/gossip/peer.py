@@ -54,8 +54,8 @@ FIRST_RANKS: Final = 4
 """The candidates reserved for the lowest ranks. A run grows by adding higher ranks, so these are the oldest."""
 MEASURE_EVERY: Final = 10
 """Mixings per measurement of the disagreement, which costs several times as much as mixing."""
-PATIENCE: Final = 2
-"""A link keeps up if a message holds up at most this many offers. On any other, offers are skipped while it is busy."""
+SLOW_LINK_OFFERS: Final = 2
+"""If a message on the run's slowest link takes longer than this many offers, none is queued: most would be replaced."""
 CLOSE_SECONDS: Final = 1.0
 """The timeout for a graceful close."""
 
@@ -124,6 +124,7 @@ class GossipPeer:
         self._distance = Distance(0.0, 0.0)
         self._mixes = self._skips = self._offers = self._withheld_offers = 0
         self._seconds = self._waited_seconds = 0.0
+        self._offered_at = -math.inf
         self._last: Mixing | None = None
         self._started = False
         self.is_waiting = False
@@ -258,21 +259,23 @@ class GossipPeer:
         """
         is_frequent, mixing = self.mode.is_interleaved, None
         with self.relay.paused() as held:
+            version = max(version, self._state.version + 1)
             rejoined = None if held is None else self._rejoin(vector, held)
             if is_frequent:
                 mixing = self.mix(vector)
             is_due |= rejoined is not None  # the next forwarded message will lack this learner's steps
             if (is_due or is_affordable) and self._may_send(is_due=is_due):
-                version = max(version, self._state.version + 1)
-                patience = math.inf if rejoined else 0 if is_frequent else PATIENCE
-                self.offer(vector, version=version, steps=steps, give_up=give_up, patience=patience)
+                now, before = self._transport.now(), self._offered_at
+                self._offered_at, keeps_up = now, self._state.delay.estimate(now) <= SLOW_LINK_OFFERS * (now - before)
+                queues = (keeps_up and not is_frequent) or rejoined is not None
+                self.offer(vector, version=version, steps=steps, give_up=give_up, queues=queues)
                 self._offers += 1
             else:
                 self._withheld_offers += is_due or is_affordable
                 if is_frequent:
                     self._forget_offers()
                 else:
-                    self._state.version = max(version, self._state.version + 1)
+                    self._state.version = version
             if not (is_frequent or rejoined):
                 mixing = self.mix(vector, give_up)
             self.relay.steps = 0 if self.history is None else self.history.total
@@ -295,7 +298,7 @@ class GossipPeer:
         version: int,
         steps: int,
         give_up: Callable[[], bool] = lambda: False,
-        patience: float = math.inf,
+        queues: bool = True,
     ) -> None:
         """Queue the parameters for this round's out-peers, with one copy.
 
@@ -308,15 +311,15 @@ class GossipPeer:
             version: this learner's update count, or a finer count; must increase with each call.
             steps: the number of steps that this learner has taken.
             give_up: polled several times a second while waiting.
-            patience: leave out an out-peer that has not taken its last message, if that or the one before has held
-                up more offers than this. Queueing costs a copy and wakes threads, in vain if the next offer replaces it.
+            queues: if False, leave out the out-peers that have not taken the last offer. A queued message costs a copy
+                and wakes threads in both processes, which is wasted if the next offer follows soon.
         """
         began = time.perf_counter()
         state = self._state
         self._wait(self._rule.may_offer, give_up)
         with self._condition:
             state.known_progress[state.rank] = max(steps, state.known_progress.get(state.rank, 0))
-            round, edges = self._begin_round(version, self._rule.limit_patience(patience))
+            round, edges = self._begin_round(version, queues=self._rule.may_queue(is_useful=queues))
             snapshot = self._rule.new_snapshot() if self._rule.has_receiver(edges) else None
         if snapshot is not None:
             self._copies.fill(snapshot, vector)
@@ -336,20 +339,18 @@ class GossipPeer:
             return
         with self._condition:
             snapshot.version, snapshot.taken_at = self._state.version + 1, self._transport.now()
-            snapshot.round, edges = self._begin_round(snapshot.version, 0)
+            snapshot.round, edges = self._begin_round(snapshot.version, queues=False)
             for edge in edges:
                 edge.outbox.put(snapshot)
         self._budget.charge(len(edges) * self._state.membership.message_bytes)
         self._announce(edges)
 
-    def _begin_round(self, version: int, patience: float) -> tuple[int, Sequence[OutEdge]]:
+    def _begin_round(self, version: int, *, queues: bool) -> tuple[int, Sequence[OutEdge]]:
         """Return the round of an offer, and its edges. The caller holds the lock."""
         round, routes = self._rule.begin(version), self._neighbours.out_peers.routes
         self._state.version = version
         edges = routes[round % len(routes)]
-        if patience == math.inf:
-            return round, edges
-        return round, [e for e in edges if e.session and (e.session.is_idle() or e.outbox.may_queue(patience))]
+        return round, [edge for edge in edges if queues or (edge.session is not None and edge.session.is_idle())]
 
     def _announce(self, carriers: Sequence[OutEdge]) -> None:
         """Let the streams of these edges send the message that they have been given. Thread-safe."""

@@ -78,15 +78,13 @@ class MixingRule(ABC):
         """Whether the learner waits for every exchange."""
         return self._bound is not None and self._bound < self._state.plan.spec.gossip.every_updates
 
-    def limit_patience(self, patience: float) -> float:
-        """Return the offers in a row that may queue behind one that its out-peer has not taken.
+    def may_queue(self, *, is_useful: bool) -> bool:
+        """Return whether an offer may wait behind one that its out-peer has not taken.
 
-        Such an offer is mixed one update later, as are the next ones. `plain-average` does not correct for that, and
+        It is then mixed one update later, and so are the following ones. `plain-average` does not correct for that, and
         would undo a third of the ring's progress instead of a fifth. With a bound, a peer may be waiting for the offer.
         """
-        if self._bound is not None:
-            return math.inf
-        return 0 if self._state.plan.spec.gossip.mixing == "plain-average" else patience
+        return (is_useful and self._state.plan.spec.gossip.mixing != "plain-average") or self._bound is not None
 
     @property
     def _is_one_peer(self) -> bool:
@@ -258,6 +256,8 @@ class AverageRule(MixingRule):
         self._before: ParameterSnapshot | None = None
         self._newest: ParameterSnapshot | None = None
         """The last two offers. Keeping older ones would correct longer delays but cost more memory."""
+        self._blends = 0
+        """The mixings since the last offer, unless exchanges are frequent."""
 
     @property
     def _is_frequent(self) -> bool:
@@ -276,7 +276,7 @@ class AverageRule(MixingRule):
         carriers = [edge for edge in edges if edge.session is not None]
         for edge in carriers:
             edge.outbox.put(snapshot)
-        self._newest = snapshot
+        self._newest, self._blends = snapshot, 0
         return carriers
 
     def forget_offers(self) -> None:
@@ -315,7 +315,7 @@ class AverageRule(MixingRule):
             fractions = self._weigh(messages, history)
             average_(vector, [message.buffer for message in messages], fractions)
             return [MessageWeight(fraction) for fraction in fractions]
-        share = 1 / (1 + len(messages))
+        share, self._blends = 1 / (1 + len(messages)), self._blends + 1
         offers = [self._offer_at_send_time(message) for message in messages]
         if not any(offers):
             average_(vector, [message.buffer for message in messages])
@@ -355,7 +355,8 @@ class AverageRule(MixingRule):
     ) -> tuple[MessageWeight, bool]:
         """Continue from the relay's last message, with the change that the learner has made since its last offer.
 
-        Without that offer the two are averaged by their steps. A message that is far ahead replaces the vector.
+        Without that offer the two are averaged by their steps. So they are after several mixings, since the change is
+        then mostly the ring's own. A message that is far ahead replaces the vector.
 
         Returns: the message's weight, and whether it has replaced the vector.
         """
@@ -367,7 +368,7 @@ class AverageRule(MixingRule):
             return MessageWeight(share), True
         before = history.total
         history.merge(held.history)
-        if offered is None or not offered.is_finite():
+        if offered is None or self._blends > 1 or not offered.is_finite():
             average_(vector, [held.buffer], [share := weight / (1 + weight)])
             history.mix_retention(before, [(share, held)])
         else:
@@ -389,6 +390,8 @@ class AverageRule(MixingRule):
         if offers and offers[0].version == self._state.version:  # x itself
             now = offers.pop(0).taken_at
         sent_at = message.began_at - message.age_seconds
+        if offers and self._state.version > offers[-1].version + self._state.plan.spec.gossip.every_updates:
+            sent_at -= message.network_seconds  # offers are being skipped, so the link may be slow
         nearest = min([None, *offers], key=lambda offer: abs(sent_at - (offer.taken_at if offer else now)))
         return nearest if nearest and nearest.is_finite() else None
 
