@@ -248,6 +248,10 @@ spec:
               message: 'must name roles of the algorithm: actor for IMPALA, server for A3C; remove it; to train without GPUs,
                 set spec.worker.gpus to 0'
               fieldPath: .worker.cpuRoles
+            - rule: '!has(self.worker.cudaGraphs) || !self.worker.cudaGraphs || (self.worker.gpus > 0 && !has(self.trainer))'
+              message: needs a GPU and a built-in algorithm; remove it, or set spec.worker.gpus; a custom trainer is never
+                captured
+              fieldPath: .worker.cudaGraphs
             - rule: '!(has(self.algorithm) ? self.algorithm in [''A2C'', ''PPO''] : false) || !has(self.gossip.tls.secretName)'
               message: 'must be unset for algorithm A2C and PPO; encrypt the network itself, or use another algorithm: torch.distributed
                 has no TLS'

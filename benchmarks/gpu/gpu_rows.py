@@ -91,7 +91,7 @@ class Rows:
     ) -> Row:
         """Return a real `gala run`. Like its peers, it neither evaluates nor saves."""
         spec = spec | {
-            "worker": {"gpus": gpus if self._has_gpu else 0, "cudaGraphs": graphs},
+            "worker": {"gpus": gpus if self._has_gpu else 0, "cudaGraphs": graphs if self._has_gpu else None},
             "evaluation": {"everySteps": 0},
             "checkpoint": {"everySteps": ENDLESS},
         }

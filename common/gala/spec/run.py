@@ -423,6 +423,14 @@ class RunSpec(Section):
             remedy="remove it; to train without GPUs, set spec.worker.gpus to 0",
         ),
         Rule(
+            path="worker.cudaGraphs",
+            holds=lambda spec: not spec.worker.cuda_graphs or (spec.worker.gpus > 0 and spec.trainer is None),
+            cel="!has(self.worker.cudaGraphs) || !self.worker.cudaGraphs"
+            " || (self.worker.gpus > 0 && !has(self.trainer))",
+            message="needs a GPU and a built-in algorithm",
+            remedy="remove it, or set spec.worker.gpus; a custom trainer is never captured",
+        ),
+        Rule(
             path="gossip.tls.secretName",
             holds=lambda spec: spec.algorithm not in _WITHOUT_TLS or spec.gossip.tls.secret_name is None,
             cel=f"!{build_algorithm_test(_WITHOUT_TLS)} || !has(self.gossip.tls.secretName)",

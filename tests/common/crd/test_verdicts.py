@@ -387,6 +387,7 @@ CASES = {
     "named GPU in limits": {"worker": {"gpuResourceName": "a.b/c", "resources": {"limits": {"a.b/c": 1}}}},
     "claim without a source": {"worker": {"resourceClaims": [{"name": "a"}]}},
     "claim without GPUs": {"worker": {"gpus": 0, "resourceClaims": [{"name": "a", "resourceClaimName": "b"}]}},
+    "graphs without a GPU": {"worker": {"gpus": 0, "cudaGraphs": True}},
     "CPU role of an algorithm without roles": {"worker": {"cpuRoles": ["actor"]}},
     "CPU role of another algorithm": {
         "learners": 2,

@@ -212,11 +212,3 @@ def test_the_examples_set_no_unused_field():
     ]
     assert files
     assert {each.name: found for each in files if (found := describe_unused_fields(spec.load(each).spec))} == {}
-
-
-@pytest.mark.parametrize(
-    ("run", "gpus", "is_named"), [("GALA-PPO", 1, False), ("GALA-PPO", 0, True), ("GALA", 1, True)]
-)
-def test_cuda_graphs_need_a_gpu_and_a_built_in_algorithm(run, gpus, is_named):
-    made = parse(*RUNS[run], f"worker.gpus={gpus}", "worker.cudaGraphs=true").spec
-    assert list_named(describe_unused_fields(made)) == ["worker.cudaGraphs"] * is_named

@@ -186,8 +186,6 @@ def _make_table(spec: RunSpec, findings: Findings) -> list[tuple[object, str, st
             "hyperparameters.entropyCoefficientSchedule",
             "while entropyCoefficient is 0; remove it, or set that",
         ),
-        (spec.trainer, "worker.cudaGraphs", "with a custom trainer, which is never captured; remove it"),
-        (not spec.worker.gpus, "worker.cudaGraphs", "while worker.gpus is 0; remove it, or set that"),
         (not spec.diagnostics.every_updates, "diagnostics", "without diagnostics.everyUpdates; remove it, or set that"),
         (
             spec.evaluation.every_steps is None or spec.evaluation.servers == 0,
