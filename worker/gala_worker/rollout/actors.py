@@ -40,6 +40,8 @@ class Actor:
     """The forward passes of a whole rollout, if this actor keeps them. Learning otherwise needs a `Recording`."""
     needs_observations = True
     """Whether `compute_values` reads all of a segment's."""
+    downloads_choices = False
+    """Whether the wait for the simulators' actions also brings `ActionChoice.parameters`, and both stay arrays."""
 
     def __init__(
         self,
@@ -80,9 +82,11 @@ class Actor:
             choice, converted = self._choose_padded(observations, noise), None
         else:
             choice, converted = self._choose_step(observations, memory, noise)
-        if converted is None:
-            return choice, distribution.to_environment(torch.from_numpy(download([choice.actions])[0]))
-        return choice, converted
+        if converted is not None:
+            return choice, converted
+        actions, *parameters = download(choice[: 1 + self.downloads_choices])
+        choice = ActionChoice(actions, parameters[0], None) if self.downloads_choices else choice
+        return choice, distribution.to_environment(torch.from_numpy(actions))
 
     def _choose_padded(self, observations: Tensor, noise: Tensor | None) -> ActionChoice:
         """Choose for independent simulators, which answer in any number. A GPU needs a graph for each batch size."""

@@ -152,7 +152,7 @@ class Collector:
                 self._queued.append((t, None if self._actor.state is None else self._actor.state.clone()))
                 (observations, starts), made, steps = stepper.queue_step(), len(lengths), len(lengths)
             else:
-                ready, step = self._receive()
+                ready, step = stepper.receive()
                 t = t if isinstance(ready, slice) else lengths[ready].copy()
                 self._store_results(t, ready, step, self._actor.state)
                 observations, starts = stepper.read_observations(step), step.starts
@@ -160,8 +160,6 @@ class Collector:
                 if first_observer is not None:
                     first_observer.hold_step(observations, ready, step)
                     first_observer.update()
-                if not self._looks_ahead:
-                    self._end_early(t + 1, step)
             lengths[ready] += 1
             rows, answers = rows - made, answers + 1
             reached = answers // turns if isinstance(ready, slice) else int(lengths.max())
@@ -173,9 +171,8 @@ class Collector:
     def _begin_segment(self, *, is_whole: bool) -> npt.NDArray[np.intp]:
         """Put the actions that are under way into the first row, or choose the first ones. Return the zero lengths."""
         self._rewards, self._flags = np.zeros(self._shape, np.float32), np.zeros((3, *self._shape), np.bool_)
-        self._failures, self._shared_ends = np.zeros((2, *self._shape), np.bool_), 0
+        self._failures = np.zeros((2, *self._shape), np.bool_)
         self._last_observations: dict[int, npt.NDArray[Any]] = {}
-        self._idle: Transition | None = None
         self._first_state = self._actor.state
         if (observer := self.stepper.observer) is not None:
             observer.update()
@@ -188,12 +185,6 @@ class Collector:
             for buffer in self._buffers.values():
                 buffer[0] = self._select(buffer, self._lengths)
         return np.zeros(self._shape[1], np.intp)
-
-    def _receive(self) -> tuple[Rows, Transition]:
-        if self._idle is None:
-            return self.stepper.receive()
-        self.stepper.hooks.between_steps()
-        return ALL, self._idle
 
     def _store_results(self, t: Any, rows: Rows, step: Transition, state: Tensor | None) -> None:
         """Store the rewards and flags of K rows, at one step or at the steps `t` [K]. `state` [B, H] has made them."""
@@ -237,19 +228,6 @@ class Collector:
     def _select(self, buffer: Any, steps: npt.NDArray[np.intp]) -> Any:
         """Return each column's entry at its own step [B]. If those are all the same, it is a view."""
         return buffer[self._index(buffer, steps, self._columns) if (steps != steps[0]).any() else int(steps[0])]
-
-    def _end_early(self, steps: int, step: Transition) -> None:
-        """Leave the rest of a whole rollout idle, if its length is that of whole episodes with one more step for each.
-
-        Resets once took a step, so such a length was chosen to keep episodes whole. Filling it would cut nearly all.
-        """
-        if not (step.resets_at_once and self.stepper.records and step.starts.all()):
-            return
-        self._shared_ends += 1
-        length, (episode, rest) = self._shape[0], divmod(steps, self._shared_ends)
-        if steps + self._shared_ends == length and not rest and length % episode:
-            nobody = np.zeros_like(step.starts)
-            self._idle = Transition(step.observations, np.zeros_like(step.rewards), nobody, nobody, nobody, ~nobody)
 
     def _end_segment(self, *, is_whole: bool) -> Segment:
         """Return the stored steps."""

@@ -100,7 +100,7 @@ def test_an_action_a_gradient_step_and_a_block_of_sac_are_one_graph_each(name):
         assert learner.agent.backend.describe() == "GPU with CUDA graphs"
     assert replays == 2 * steps + steps // BLOCK_MINIBATCHES
     of_pull = steps // CudaBackend.statistics_steps if name == "sac-controller" else 0
-    assert waits <= 2 * steps + of_pull + 2  # acting; the update's norms and its count of steps
+    assert waits <= steps + of_pull + 2  # acting; the update's norms and its count of steps
     assert others <= 30 * steps
 
 

@@ -47,6 +47,7 @@ class StepReader:
     def __init__(self, stepper: Stepper, *, clips: bool, keeps_terminal: bool) -> None:
         """A terminal observation may hold anything, so it counts as missing unless the run `keeps_terminal` ones."""
         self.stepper, self._clips, self._keeps_terminal = stepper, clips, keeps_terminal
+        stepper.actor.downloads_choices = True
         self._episodes = EpisodeCounter(size := len(stepper.columns))
         self._before, self._starts = to_host(stepper.first_observations).copy(), np.ones(size, np.bool_)
         """[B, ...], the inputs of the steps that are under way."""
