@@ -95,7 +95,9 @@ class Actor:
             return self._choose_step(observations, None, noise)[0]
         order = upload(order, self._backend.device)
         choice, _ = self._choose_step(observations[order], None, None if noise is None else noise[order])
-        return choice._make(None if each is None else each[:num] for each in choice)
+        return ActionChoice(
+            choice.actions[:num], choice.parameters[:num], None if choice.values is None else choice.values[:num]
+        )
 
     @torch.no_grad()
     def _choose(
