@@ -194,7 +194,7 @@ class MemoryTransport:
         """Run the function immediately, since there is only one thread."""
         function()
 
-    def call_aside(self, function: Callable[[], object]) -> None:
+    def call_aside(self, function: Callable[[], Any]) -> None:
         """Run the function as the next event."""
         self.network.schedule(0.0, lambda: self.do(function))
 
