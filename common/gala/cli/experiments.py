@@ -48,7 +48,7 @@ def experiment(
     """
     from gala.display.console import create_console, print_line
     from gala.experiment import definition, matrix, runner
-    from gala.experiment.backend import Backend
+    from gala.experiment.backend import ExperimentBackend
     from gala.experiment.folder import ExperimentFolder
     from gala.experiment.machine import LocalBackend
     from gala.experiment.table import format_listing
@@ -74,7 +74,7 @@ def experiment(
         if force or not any(folder.run_directory(run.name).has_results() for run in expansion.runs):
             check_new_document(data)  # runs that have trained with such values must remain resumable
     console = create_console()
-    backend: Backend
+    backend: ExperimentBackend
     if in_cluster:
         from gala.remote.client import RemoteCluster
         from gala.remote.experiments import ClusterBackend

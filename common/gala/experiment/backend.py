@@ -25,7 +25,7 @@ class RunProgress:
     """Lines about an active run's network and notices."""
 
 
-class Backend(Protocol):
+class ExperimentBackend(Protocol):
     """Executes an experiment's runs.
 
     Every method may raise GalaError. The runner retries after UnreachableError and aborts after LoginError.

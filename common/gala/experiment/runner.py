@@ -28,7 +28,7 @@ from gala.errors import (
     describe_io_error,
     summarise_error,
 )
-from gala.experiment.backend import Backend, RunProgress
+from gala.experiment.backend import ExperimentBackend, RunProgress
 from gala.experiment.folder import ExperimentFolder
 from gala.experiment.matrix import Expansion, PlannedRun
 from gala.experiment.table import build_live_view, format_progress_line
@@ -56,7 +56,7 @@ UNREACHABLE_SECONDS: Final = 600.0
 def run_experiment(
     expansion: Expansion,
     folder: ExperimentFolder,
-    backend: Backend,
+    backend: ExperimentBackend,
     *,
     console: Console,
     force: bool = False,
@@ -100,7 +100,7 @@ def load_statuses(expansion: Expansion, folder: ExperimentFolder) -> None:
 
 class _Runner:
     def __init__(
-        self, expansion: Expansion, folder: ExperimentFolder, backend: Backend, console: Console, force: bool
+        self, expansion: Expansion, folder: ExperimentFolder, backend: ExperimentBackend, console: Console, force: bool
     ) -> None:
         self._index = expansion.index
         self._folder = folder

@@ -264,7 +264,7 @@ class Learner:
             on_observations=begin_record(self._plan, description, self.monitor.metrics, self._counters),
             between_steps=self._between_steps,
             while_waiting=self._while_waiting,
-            call_step=partial(self._calls.call, call_with_denormals),
+            call_step=lambda step, actions: self._calls.call(call_with_denormals, step, actions),
             after_rollout=self._after_rollout,
             training_rewards=self._callbacks.compute_rewards if self._callbacks.changes_rewards else None,
         )

@@ -84,7 +84,7 @@ class Actor:
             choice, converted = self._choose_step(observations, memory, noise)
         if converted is not None:
             return choice, converted
-        actions, *parameters = download(choice[: 1 + self.downloads_choices])
+        actions, *parameters = download([choice.actions, choice.parameters][: 1 + self.downloads_choices])
         choice = ActionChoice(actions, parameters[0], None) if self.downloads_choices else choice
         return choice, distribution.to_environment(torch.from_numpy(actions))
 

@@ -182,14 +182,14 @@ def test_each_simulator_keeps_its_state_dependent_noise_for_its_own_steps():
 
 
 @pytest.mark.parametrize("name", ["Loan", "make_loans"])
-@pytest.mark.parametrize(("length", "steps"), [(5, 5), (10, 10), (6, 5), (12, 10), (30, 30), (7, 7)])
-def test_a_rollout_counts_real_steps_and_keeps_episodes_whole_if_its_length_allowed_for_resets(name, length, steps):
+@pytest.mark.parametrize("length", [5, 10, 6, 12, 30, 7])
+def test_a_rollout_counts_real_steps(name, length):
     with Trainer(name, 2, kwargs={"days": 5}, rollout_length=length) as trainer:
         for index in range(3):
             rollout = trainer.collector.collect()
-            assert rollout.valid[:, 0].tolist() == [True] * steps + [False] * (length - steps)
-            days = rollout.recording.observations[:steps, 0, 1] * 5
-            assert days.round().tolist() == [(index * steps + t) % 5 for t in range(steps)]
+            assert rollout.valid[:, 0].tolist() == [True] * length
+            days = rollout.recording.observations[:length, 0, 1] * 5
+            assert days.round().tolist() == [(index * length + t) % 5 for t in range(length)]
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,7 @@ from gala_worker.system.hardware.transfer import read_numbers
 type _Norms = tuple[SupportsFloat, SupportsFloat | None]
 
 
-class _Stride(NamedTuple):
+class _RMSpropStride(NamedTuple):
     """The keyword arguments of `RMSprop.step`."""
 
     learning_rate: Number
@@ -77,18 +77,22 @@ class A2C:
         stride = self._choose_stride(progress, measure_update, excess)
         return _conclude(loss, self._optimizer_step(stride), stride)
 
-    def _choose_stride(self, progress: float, measures: bool, excess: float) -> _Stride:
+    def _choose_stride(self, progress: float, measures: bool, excess: float) -> _RMSpropStride:
         hyper, blend = self._hyper, None if self.momentum is None else self.momentum.blend
-        return _Stride(scheduled_learning_rate(hyper, progress), excess * hyper.max_gradient_norm, blend, measures)
+        return _RMSpropStride(
+            scheduled_learning_rate(hyper, progress), excess * hyper.max_gradient_norm, blend, measures
+        )
 
-    def _learn(self, steps: RolloutTensors, entropy_coefficient: Number, stride: _Stride) -> tuple[A2CLoss, _Norms]:
+    def _learn(
+        self, steps: RolloutTensors, entropy_coefficient: Number, stride: _RMSpropStride
+    ) -> tuple[A2CLoss, _Norms]:
         return self._gradient.differentiate(steps, entropy_coefficient), self._descend(stride)
 
-    def _descend(self, stride: _Stride) -> _Norms:
+    def _descend(self, stride: _RMSpropStride) -> _Norms:
         return self.optimizer.step(self._flat.gradient, **stride._asdict())
 
 
-def _conclude(loss: A2CLoss, norms: _Norms, stride: _Stride) -> Update:
+def _conclude(loss: A2CLoss, norms: _Norms, stride: _RMSpropStride) -> Update:
     """Return the result of an update. The host waits once for a GPU."""
     of_gradient, *of_update = read_numbers([each for each in norms if each is not None])
     return Update(loss, Step(of_gradient, next(iter(of_update), None)), float(stride.learning_rate))

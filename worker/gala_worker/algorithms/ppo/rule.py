@@ -83,7 +83,7 @@ class Guidance(NamedTuple):
     """Whether a minibatch may have no `Rollout.recent` step, so that its KL of 0 is no measurement."""
 
 
-class _Stride(NamedTuple):
+class _AdamStride(NamedTuple):
     """The keyword arguments of `Adam.step`."""
 
     learning_rate: Number
@@ -258,14 +258,14 @@ class PPO:
             state.gradient_norms.append(norm)
         return True
 
-    def _choose_stride(self, excess: float, guidance: Guidance) -> _Stride:
+    def _choose_stride(self, excess: float, guidance: Guidance) -> _AdamStride:
         limit = max(excess * self.hyperparameters.max_gradient_norm, guidance.least_limit)
-        return _Stride(self.learning_rate, limit, (excess / RARE_EXCESS) ** 2 if excess > RARE_EXCESS else None)
+        return _AdamStride(self.learning_rate, limit, (excess / RARE_EXCESS) ** 2 if excess > RARE_EXCESS else None)
 
-    def _learn(self, chosen: Chosen, objective: Objective, stride: _Stride) -> tuple[Terms, SupportsFloat]:
+    def _learn(self, chosen: Chosen, objective: Objective, stride: _AdamStride) -> tuple[Terms, SupportsFloat]:
         return self.gradient.differentiate(chosen, objective), self._descend(stride)
 
-    def _descend(self, stride: _Stride) -> SupportsFloat:
+    def _descend(self, stride: _AdamStride) -> SupportsFloat:
         rate, limit, memory = stride
         return self.optimizer.step(self._flat.gradient, learning_rate=rate, max_gradient_norm=limit, memory=memory)
 

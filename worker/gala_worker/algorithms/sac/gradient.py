@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import torch
 
-from gala_worker.algorithms.sac.minibatch import Losses, Minibatch, Terms
+from gala_worker.algorithms.sac.minibatch import Losses, Minibatch, SacTerms
 from gala_worker.algorithms.sac.pull import NOISE_PULL
 from gala_worker.algorithms.sac.value_curve import ValueCurve, compute_errors, decode
 from gala_worker.model.flat import FlatState
@@ -21,7 +21,7 @@ class SacGradient:
         self.losses = Losses(*self._losses)
         """Those of the last minibatch. The next one overwrites them."""
 
-    def differentiate(self, batch: Minibatch, terms: Terms) -> None:
+    def differentiate(self, batch: Minibatch, terms: SacTerms) -> None:
         """Write the gradient of the three losses to `FlatState.gradient`. It is a step function."""
         critics = self._policy.critics
         temperature = critics.log_temperature.detach().exp() * terms.cooling

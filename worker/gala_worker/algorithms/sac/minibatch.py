@@ -29,7 +29,7 @@ class Minibatch(NamedTuple):
     """`RewardScale.excess`. It bends the `ValueCurve`, and multiplies the norm at which the gradient is clipped."""
 
 
-class Terms(NamedTuple):
+class SacTerms(NamedTuple):
     """What changes in the losses over a run; see the attributes of `SAC`."""
 
     target_entropy: Number

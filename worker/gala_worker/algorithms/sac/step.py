@@ -15,7 +15,7 @@ from gala.spec.learning import DEFAULT_TARGET_ENTROPY
 from gala_worker.algorithms.optimizers.adam import AVERAGE, Adam
 from gala_worker.algorithms.optimizers.rmsprop import SQUARE_AVERAGE
 from gala_worker.algorithms.sac.gradient import SacGradient
-from gala_worker.algorithms.sac.minibatch import Minibatch, Terms
+from gala_worker.algorithms.sac.minibatch import Minibatch, SacTerms
 from gala_worker.algorithms.sac.value_curve import ValueCurve
 from gala_worker.model.flat import FlatState, merge_views
 from gala_worker.model.networks.network import Mlp
@@ -69,11 +69,11 @@ class SAC:
         """Compute only the losses and their gradient."""
         self._gradient_step(batch, self._choose_terms(batch))
 
-    def _choose_terms(self, batch: Minibatch) -> Terms:
-        return Terms(self.target_entropy, self.cooling, self.pull, self.curve.choose_bend(batch.excess))
+    def _choose_terms(self, batch: Minibatch) -> SacTerms:
+        return SacTerms(self.target_entropy, self.cooling, self.pull, self.curve.choose_bend(batch.excess))
 
     def _learn(
-        self, batch: Minibatch, terms: Terms, rate: Number, max_norm: Number, target_rate: Number
+        self, batch: Minibatch, terms: SacTerms, rate: Number, max_norm: Number, target_rate: Number
     ) -> SupportsFloat:
         self.gradient.differentiate(batch, terms)
         for earlier, present in zip(self._earlier, self._trunks, strict=True):

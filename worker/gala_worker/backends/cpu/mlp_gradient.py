@@ -14,7 +14,7 @@ import torch
 from torch import Tensor
 
 from gala_worker.algorithms.sac.gradient import SacGradient
-from gala_worker.algorithms.sac.minibatch import Minibatch, Terms
+from gala_worker.algorithms.sac.minibatch import Minibatch, SacTerms
 from gala_worker.algorithms.sac.pull import NOISE_PULL
 from gala_worker.algorithms.sac.value_curve import ValueCurve, compute_errors, decode
 from gala_worker.model.distributions import HALF_LOG_TAU, MAX_LOG_STD, MIN_LOG_STD
@@ -120,7 +120,7 @@ class MlpGradient(SacGradient):
         self._critics = _CriticPass(self._online, n, d)
 
     @torch.no_grad()
-    def differentiate(self, batch: Minibatch, terms: Terms) -> None:
+    def differentiate(self, batch: Minibatch, terms: SacTerms) -> None:
         if len(batch.actions) != self._size:
             self._allocate(batch)
         n, critics, losses, pull = self._size, self._critics, self.losses, terms.pull

@@ -10,12 +10,12 @@ import torch
 from torch import Tensor
 
 from gala_worker.backends.cuda.graph import GraphedStep
-from gala_worker.backends.cuda.inputs import Inbox
+from gala_worker.backends.cuda.inputs import Staging
 from gala_worker.system.hardware.backend import Backend
 
 LENGTH_BITS: Final = 3
 """The significant bits of a padded length. At most a fifth of it is padding."""
-MAX_INBOXES: Final = 16
+MAX_STAGINGS: Final = 16
 """Independent simulators answer in batches of any size. Further sizes go through torch's cache of pinned memory."""
 
 
@@ -29,7 +29,7 @@ class CudaBackend(Backend):
         super().__init__(device, compute_type)
         self._obstacle = obstacle
         self._steps: list[GraphedStep] = []
-        self._inboxes: dict[object, Inbox] = {}
+        self._stagings: dict[object, Staging] = {}
 
     def compile[Step: Callable[..., Any]](
         self, function: Step, name: str, *, generator: torch.Generator | None = None, obstacle: str = ""
@@ -64,12 +64,12 @@ class CudaBackend(Backend):
 
     def receive(self, observations: npt.NDArray[Any] | Tensor) -> Tensor:
         key = observations.shape, observations.dtype
-        if isinstance(observations, Tensor) or (key not in self._inboxes and len(self._inboxes) >= MAX_INBOXES):
+        if isinstance(observations, Tensor) or (key not in self._stagings and len(self._stagings) >= MAX_STAGINGS):
             return super().receive(observations)
-        if (inbox := self._inboxes.get(key)) is None:
-            inbox = self._inboxes[key] = Inbox([observations], self.device)
-        inbox.put([observations])
-        return inbox.tensors[0]
+        if (staging := self._stagings.get(key)) is None:
+            staging = self._stagings[key] = Staging([observations], self.device)
+        staging.put([observations])
+        return staging.tensors[0]
 
     def describe(self) -> str:
         reasons = dict.fromkeys(filter(None, (self._obstacle, *(step.obstacle for step in self._steps))))

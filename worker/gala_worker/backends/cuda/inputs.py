@@ -33,7 +33,7 @@ def list_values(tree: Any, values: list[Tensor | float]) -> Hashable:
     return float if isinstance(tree, float) else (tree.shape, tree.dtype, tree.is_cuda)
 
 
-class Inbox:
+class Staging:
     """Tensors on the GPU that get values from the host in one copy, through pinned buffers and without a wait."""
 
     def __init__(self, likes: Sequence[npt.NDArray[Any]], device: torch.device) -> None:
@@ -75,11 +75,11 @@ class FixedInputs:
         values: list[Tensor | float] = []
         list_values(arguments, values)
         on_host, on_gpu = _split(values)
-        self._inbox = Inbox(
+        self._staging = Staging(
             [np.asarray(each, np.float32 if isinstance(each, float) else None) for each in on_host], device
         )
         self._copies = [torch.empty_like(each, memory_format=torch.contiguous_format) for each in on_gpu]
-        received, copies = iter(self._inbox.tensors), iter(self._copies)
+        received, copies = iter(self._staging.tensors), iter(self._copies)
         self.arguments: tuple[Any, ...] = map_arguments(
             lambda each: next(copies if _is_on_gpu(each) else received) if isinstance(each, Tensor | float) else each,
             arguments,
@@ -89,7 +89,7 @@ class FixedInputs:
         """Queue the copies of a call's `list_values` into `arguments`."""
         on_host, on_gpu = _split(values)
         if on_host:
-            self._inbox.put(on_host)
+            self._staging.put(on_host)
         if on_gpu:
             torch._foreach_copy_(self._copies, on_gpu)
 
