@@ -41,6 +41,7 @@ def train(folder: Path, *, in_cluster=False, worker=None, **fields):
 def _train_a_small_mlp(tmp_path):
     _, status, record = train(tmp_path, in_cluster=True)
     assert (status["device"], status["gpuProblem"]) == ("cpu", "")
+    assert status["mode"]["description"].endswith("CPU (the network is too small to gain from the GPU)")
     assert "spec.worker.gpus to 0" in dict(read_notices(status))[Kind.GPU_NOT_NEEDED]
     assert record.get("gpuUtilization") is None
     assert not (torch._C._cuda_hasPrimaryContext(0) if HAS_REAL_GPU else torch.cuda.is_initialized())

@@ -56,7 +56,7 @@ class Mode:
     reasons: tuple[str, ...] = ()
     """The cause of each fallback."""
     device: str = ""
-    """The use of a GPU and of its graphs, with the cause of each fallback; empty on a CPU."""
+    """The use of a GPU and of its graphs, with the cause of each fallback; empty without a GPU."""
 
     @property
     def is_interleaved(self) -> bool:

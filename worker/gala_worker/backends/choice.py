@@ -45,10 +45,11 @@ def choose_backend(
     Raises: UsageError as `settle_device`.
     """
     is_needed = needs_gpu(spec, policy, num_rows=num_rows, simulates_on_gpu=simulates_on_gpu)
+    declines_gpu = device.type == "cuda" and not is_needed
     device = settle_device(device, needs_gpu=is_needed, is_asked_for=bool(spec.worker.cuda_graphs))
     compute_type = choose_compute_type(spec.precision, device, convolutional=policy.is_convolutional)
     if device.type == "cpu":
-        return CpuBackend(compute_type)
+        return CpuBackend(compute_type, declines_gpu=declines_gpu)
     if spec.worker.cuda_graphs is False:
         return CudaBackend(device, compute_type, obstacle=f"{FIELD} is false")
     if spec.worker.cuda_graphs is None and any(isinstance(each, UserModule) for each in policy.modules()):

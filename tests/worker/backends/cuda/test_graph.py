@@ -82,8 +82,8 @@ def test_a_function_is_replayed_with_new_inputs_and_numbers() -> None:
     [
         ("FrozenNumber", "the graph of the sum gave another result than its code"),
         ("ReboundTensor", "the graph of the sum gave another result than its code"),
-        ("Waits", "the sum needs the host in"),
-        ("Uploads", "the sum needs the host in"),
+        ("Waits", "the sum needs the host at test_graph.py:"),
+        ("Uploads", "the sum needs the host at test_graph.py:"),
         ("Synchronises", "the sum could not be captured: CUDA error"),
     ],
 )

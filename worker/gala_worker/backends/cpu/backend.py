@@ -41,8 +41,12 @@ class CachedA2CGradient(A2CGradient):
 class CpuBackend(Backend):
     """Builds the fastest form of each part that supports the policy."""
 
-    def __init__(self, compute_type: torch.dtype = torch.float32) -> None:
+    def __init__(self, compute_type: torch.dtype = torch.float32, *, declines_gpu: bool = False) -> None:
         super().__init__(torch.device("cpu"), compute_type)
+        self._declines_gpu = declines_gpu
+
+    def describe(self) -> str:
+        return "CPU (the network is too small to gain from the GPU)" if self._declines_gpu else ""
 
     def build[**P, Part](self, kind: Callable[P, Part], *args: P.args, **kwargs: P.kwargs) -> Part:
         part: Part = (self._choose(kind, args) or kind)(*args, **kwargs)

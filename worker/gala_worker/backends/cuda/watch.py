@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import traceback
+from pathlib import Path
 from typing import Any
 
 import torch
@@ -42,9 +44,18 @@ class Watch(TorchDispatchMode):
         reads_gpu, on_host = any(it.is_cuda for it in inputs), [it for it in (*inputs, *outputs) if not it.is_cuda]
         # A scalar on the host is passed to a kernel by value, like any constant.
         if any(it.ndim for it in on_host) or (reads_gpu and (waits or not all(it.is_cuda for it in outputs))):
-            self.obstacle = self.obstacle or f"needs the host in {func.overloadpacket.__name__}"
+            self.obstacle = self.obstacle or f"needs the host {_find_line()}"
         self._created |= {*map(_locate, outputs)} - {*map(_locate, inputs)}
         return result
+
+
+def _find_line() -> str:
+    """Name the line outside torch that has called the present operation. A backward pass has a thread of its own."""
+    for frame, _ in traceback.walk_stack(None):
+        is_inner = frame.f_code.co_name.startswith("__torch_") or frame.f_globals.get("__name__") == __name__
+        if not (is_inner or str(frame.f_globals.get("__name__")).partition(".")[0] == "torch"):
+            return f"at {Path(frame.f_code.co_filename).name}:{frame.f_lineno}"
+    return "in its backward pass"
 
 
 def _list_tensors(tree: Any) -> list[Tensor]:

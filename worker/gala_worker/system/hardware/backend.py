@@ -75,5 +75,5 @@ class Backend:
         return upload(observations, self.device, copy=False)
 
     def describe(self) -> str:
-        """Return the device's part of the mode line; empty on a CPU."""
+        """Return the device's part of the mode line; empty without a GPU."""
         return ""
