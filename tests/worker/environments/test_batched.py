@@ -16,6 +16,8 @@ from batched_environments import Echo, describe, make_collector, make_spec, trai
 from gala import names
 from gala.errors import SimulatorError
 from gala.spec import Policy
+from gala_worker.backends.cpu.backend import CpuBackend
+from gala_worker.backends.cuda.backend import CudaBackend
 from gala_worker.environments import Episode, make_simulators
 from gala_worker.environments.check import check_run
 from gala_worker.evaluation.evaluators import make_evaluator
@@ -127,10 +129,11 @@ def test_only_rewards_and_flags_leave_the_gpu_and_only_once(shapes) -> None:
     for device in ("cpu", "cuda"):
         with closing(make_simulators(describe(CLOCKS, device=device, shapes=shapes), 2)) as simulators:
             policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=1).to(device)
-            collector = make_collector(simulators, policy, 3, observe=False)
+            backend = CudaBackend(policy.device, obstacle="a capture waits") if device == "cuda" else CpuBackend()
+            collector = make_collector(simulators, policy, 3, observe=False, backend=backend)
             before = fake_cuda.count_host_waits()
             rollout = collector.collect()
-            assert fake_cuda.count_host_waits() - before == (device == "cuda")
+            assert (waits := fake_cuda.count_host_waits() - before) == (device == "cuda"), waits
             recorded[device] = rollout.recording.observations.cpu()
             expected = policy.actions.to_environment(rollout.actions[-1])
             assert simulators.get_attr("actions")[0].tolist() == expected.tolist()

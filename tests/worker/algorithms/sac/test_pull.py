@@ -53,17 +53,17 @@ def test_a_poor_controller_is_left_behind(algorithm, steps, learners, hyper):
 def test_a_resume_does_not_set_the_correction_back(tmp_path):
     controller = {"id": "controlled_plants:proportional", "kwargs": {"gain": 0.0}, "correction": True}
     environment = {"id": "controlled_plants:Oven", "simulators": 4, "controller": controller}
-    spec = {"algorithm": "GALA-SAC", "learners": 1, "totalSteps": 1000, "environment": environment}
+    spec = {"algorithm": "GALA-SAC", "learners": 1, "totalSteps": 2000, "environment": environment}
     spec |= {"policy": {"hiddenSizes": [16], "critic": {"hiddenSizes": [32, 32]}}}
     spec |= {"hyperparameters": {"minibatchSteps": 32, "learningRate": 0.003, "learningRateSchedule": "constant"}}
     corrections = []
-    for steps in (800, 816):
+    for steps in (1600, 1616):
         with VirtualRun(spec, folder=tmp_path) as run:
             run.train(steps)
             run.save()
             assert run.learners[0].algorithm.pace.made >= 8
             corrections.append(np.abs(act_greedily(run, np.stack([DEMANDS, 1000 + 0 * DEMANDS], 1))).mean())
-    assert corrections[0] > 0.15
+    assert corrections[0] > 0.3
     assert corrections[1] == pytest.approx(corrections[0], rel=0.15)
 
 
