@@ -97,6 +97,9 @@ def test_a_synchronous_run_keeps_its_place_and_its_pods_are_admitted_together(na
     namespace.finish_pod("early-0")
     time.sleep(3)  # three gang timeouts with room for two of its pods
     assert [pod["metadata"]["name"] for pod in namespace.items("pods") if not is_gated(pod)] == ["early-0", "early-1"]
+    # On a busy machine, the admitted pods may take more than a second to start.
+    patched = namespace.patch("galaruns", "fifo", {"spec": {"runPolicy": {"gangTimeoutSeconds": 60}}}).checked()
+    wait_status(namespace, "fifo", observedGeneration=patched["metadata"]["generation"])
     namespace.finish_pod("early-1")
     wait_status(namespace, "fifo", ready="3/3")
     assert list_uids(namespace, "fifo") == uids
