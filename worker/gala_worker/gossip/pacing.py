@@ -64,9 +64,10 @@ class ExchangePacer:
 
     def is_due(self, share: float) -> bool:
         """Return whether the earlier exchanges are paid for, with that share of the time."""
-        now = self._clock()
-        self._balance = min(MAX_SAVED_SECONDS, self._balance + share * (now - self._filled_at))
-        self._filled_at = now
+        if self._balance <= 0:  # reading the clock would take a twentieth of a small network's update
+            now = self._clock()
+            self._balance = min(MAX_SAVED_SECONDS, self._balance + share * (now - self._filled_at))
+            self._filled_at = now
         return self._balance >= 0
 
     @contextmanager

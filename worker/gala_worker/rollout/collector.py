@@ -180,7 +180,8 @@ class Collector:
         if self._lengths is None:
             self._buffers["starts"][0] = self._starts
             for rows in self.stepper.turns:
-                self._act(0, rows, self._actor.read(self.observations[rows], None), self._starts[rows])
+                observations = self.observations if rows is ALL else self.observations[rows]
+                self._act(0, rows, self._actor.read(observations, None), self._starts[rows])
         else:
             for buffer in self._buffers.values():
                 buffer[0] = self._select(buffer, self._lengths)
@@ -227,7 +228,9 @@ class Collector:
 
     def _select(self, buffer: Any, steps: npt.NDArray[np.intp]) -> Any:
         """Return each column's entry at its own step [B]. If those are all the same, it is a view."""
-        return buffer[self._index(buffer, steps, self._columns) if (steps != steps[0]).any() else int(steps[0])]
+        return buffer[
+            self._index(buffer, steps, self._columns) if np.count_nonzero(steps != steps[0]) else int(steps[0])
+        ]
 
     def _end_segment(self, *, is_whole: bool) -> Segment:
         """Return the stored steps."""

@@ -41,7 +41,11 @@ class Observer:
     def _hold(self, observations: Any, episodes: npt.NDArray[np.intp], counts: Flags) -> None:
         vectors = self._policy.extract_vector(torch.as_tensor(observations))
         assert vectors is not None
-        kept = vectors.clone() if counts.all() else vectors[upload(np.flatnonzero(counts), vectors.device)]
+        kept = (
+            vectors.clone()
+            if np.count_nonzero(counts) == len(counts)
+            else vectors[upload(np.flatnonzero(counts), vectors.device)]
+        )
         self._held.append((kept, episodes[counts]))
 
     def update(self) -> None:

@@ -20,6 +20,8 @@ def upload(array: Any, device: torch.device, *, copy: bool = True) -> Tensor:
     """Return an array or a tensor on the device. If it is there already, `copy=False` shares its memory."""
     import torch
 
+    if isinstance(array, np.ndarray) and device.type == "cpu":
+        return torch.from_numpy(array.copy(order="K") if copy else array)
     if isinstance(array, torch.Tensor) and (array.is_cuda or device.type == "cpu"):
         return array.to(device, copy=copy)
     if not isinstance(array, torch.Tensor):
