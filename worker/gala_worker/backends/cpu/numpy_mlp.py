@@ -149,14 +149,16 @@ class NumpyMlp:
         self.distribution = NUMPY_FORMS[type(policy.actions)](policy.actions)
         self._probe = policy.value_head.weight
         self._address: int | None = None
+        self._scaled = b""
+        """The variances that the present scale was computed from."""
         self.refresh()
 
     def refresh(self) -> None:
         """Read the observation statistics again, and follow parameters that `FlatState` has moved since."""
         if self._address != self._probe.data_ptr():
             self._bind()
-        if self._statistics is not None:
-            self._scale = 1.0 / np.sqrt(np.minimum(variance := self._statistics[1], MAX_PLAIN_VARIANCE) + EPSILON)
+        if self._statistics is not None and (content := (variance := self._statistics[1]).tobytes()) != self._scaled:
+            self._scaled, self._scale = content, 1.0 / np.sqrt(np.minimum(variance, MAX_PLAIN_VARIANCE) + EPSILON)
             if variance.max() > MAX_PLAIN_VARIANCE:
                 self._scale *= compute_growth(variance, -0.5)
 
