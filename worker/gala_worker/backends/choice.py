@@ -17,9 +17,10 @@ from gala_worker.system.hardware.backend import Backend
 from gala_worker.system.hardware.device import choose_compute_type, settle_device
 
 MAX_NUMPY_WORK: Final = 3_000_000
-"""NumPy is faster than a GPU while parameters x simulators x epochs is at most this."""
+"""An MLP stays in NumPy while parameters x simulators x epochs is at most this. It is an estimate: a step with its
+share of the update then takes a core about as long as the launches and the wait take on a GPU."""
 MIN_GROUP: Final = 16
-"""A smaller group of emulators steps in less time than the learner needs to act for the other."""
+"""An estimate of the smallest group of emulators whose step takes longer than acting for another group."""
 FIELD: Final = "spec.worker.cudaGraphs"
 
 
