@@ -165,7 +165,8 @@ def call_with_denormals(step: Callable[[Any], Any], actions: object) -> Any:
         torch.set_flush_denormal(True)
 
 
-os.register_at_fork(after_in_child=lambda: torch.set_flush_denormal(False))  # likewise for the simulators' processes
+if hasattr(os, "register_at_fork"):  # Windows loads models too
+    os.register_at_fork(after_in_child=lambda: torch.set_flush_denormal(False))  # likewise for simulators' processes
 
 
 def _disable_triton_overrides() -> None:
