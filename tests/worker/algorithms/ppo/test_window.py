@@ -214,7 +214,7 @@ def test_steps_wait_for_rewards_that_whole_rollouts_would_credit_to_them(trace, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("rolls", "length", "decay"), [(True, 31, 1.0), (True, 30, 0.97), (False, 30, 1), (False, 31, 1)]
+    ("rolls", "length", "decay"), [(True, 31, 1.0), (True, 30, 0.97), (False, 30, 1), (False, 60, 1)]
 )
 def test_a_bill_at_the_end_of_an_episode_reaches_its_first_action(rolls, length, decay):
     settings = {
