@@ -627,7 +627,8 @@ spec:
                       id:
                         description: zero, random, or package.module:name of a function of the observation, or of a class
                           whose instances are called with it. Either gets the simulator if it has a parameter env. A class
-                          is constructed for each episode, unless it has a method reset.
+                          is constructed for each episode, unless it has a method reset. Its method on_applied is told each
+                          action that was applied.
                         type: string
                         maxLength: 253
                         pattern: ^(zero|random|[A-Za-z_][A-Za-z0-9_.]*:[A-Za-z_][A-Za-z0-9_]*)$
@@ -866,8 +867,9 @@ spec:
                   vtraceCClip: 1.0
                 properties:
                   learningRate:
-                    description: 'Step size of the optimiser. Default: 0.0007; GALA-PPO 0.00025, GALA-SAC 0.003, GALA-MB 0.0005,
-                      PPO 0.00025, IMPALA 0.0006, GALA-PPO and PPO without images 0.0003.'
+                    description: 'Step size of the optimiser; 0.0015 for a correction by GALA-MB. Default: 0.0007; GALA-PPO
+                      0.00025, GALA-SAC 0.003, GALA-MB 0.0005, PPO 0.00025, IMPALA 0.0006, GALA-PPO and PPO without images
+                      0.0003.'
                     type: number
                     minimum: 0
                     maximum: 1
@@ -4006,7 +4008,6 @@ spec:
                 type: object
                 default:
                   everySteps: 1000000
-                  episodes: 10
                 x-kubernetes-validations:
                 - rule: '!has(self.servers) || self.servers > 0 || !(has(self.stopAtReturn) || has(self.patience))'
                   message: must be greater than 0 when stopAtReturn or patience is set; reserve a server for the periodic
@@ -4027,8 +4028,9 @@ spec:
                     maximum: 1000000000000000
                   episodes:
                     description: Episodes per evaluation. A batched environment rounds it up to a multiple of its simulators.
+                      Unset = 10; the final greedy evaluation plays up to 500 if they take at most 30% of the training's time
+                      and 60 s.
                     type: integer
-                    default: 10
                     minimum: 1
                     maximum: 10000
                   maxTimeShare:
@@ -4046,11 +4048,12 @@ spec:
                     maximum: 1000000000000
                   failIfWorse:
                     description: The run fails, as below minReturn, if the final model is worse than environment.controller
-                      or breaks limits more often, or if their comparison is incomplete. Unset = each gives only a notice.
+                      or breaks limits more, or if their comparison is incomplete. Unset = each gives only a notice.
                     type: boolean
                   limits:
-                    description: Limits on numbers in `info`. The final evaluation reports the worst value and the episodes
-                      that break each, for the model and the controller. Training does not see them.
+                    description: Limits on numbers in `info`. GALA-MB learns to keep them; other algorithms only count their
+                      breaches. The final evaluation reports how often, how far and how long the model and the controller
+                      break each.
                     type: array
                     items:
                       description: Bounds that a number in `info` must keep at every step.
@@ -4980,14 +4983,14 @@ spec:
                         type: string
                         maxLength: 253
                       brokenLimits:
-                        description: Limits that the model breaks more often than it.
+                        description: Limits that the model breaks more than it.
                         type: array
                         items:
                           description: One entry.
                           type: string
                         maxItems: 16
                       delivered:
-                        description: Whether the run's model is the controller, since the correction has not passed.
+                        description: Whether the run's model is the controller, since the correction was not better.
                         type: boolean
                       difference:
                         description: Mean of the model's return minus the controller's, over pairedEpisodes.
@@ -4998,6 +5001,14 @@ spec:
                       differenceHigh:
                         description: Upper end of that interval.
                         type: number
+                      gain:
+                        description: The difference as a share of the size of the controller's mean return.
+                        type: number
+                      unmetDisasters:
+                        description: Training episodes so bad and rare that the verdict cannot be better.
+                        type: integer
+                        minimum: 0
+                        format: int32
                       pairedEpisodes:
                         description: Episodes that both have played.
                         type: integer
@@ -5041,6 +5052,14 @@ spec:
                               type: integer
                               minimum: 0
                               format: int32
+                            steps:
+                              description: Steps beyond a bound, in all episodes.
+                              type: integer
+                              minimum: 0
+                              format: int64
+                            excess:
+                              description: Sum of their distances from it.
+                              type: number
                             unmeasured:
                               description: Episodes without the value, or with one that is not a finite number.
                               type: integer
@@ -5063,6 +5082,14 @@ spec:
                               type: integer
                               minimum: 0
                               format: int32
+                            steps:
+                              description: Steps beyond a bound, in all episodes.
+                              type: integer
+                              minimum: 0
+                              format: int64
+                            excess:
+                              description: Sum of their distances from it.
+                              type: number
                             unmeasured:
                               description: Episodes without the value, or with one that is not a finite number.
                               type: integer

@@ -78,7 +78,7 @@ class Cessna(gym.Env[Any, Any]):
         is_upset = bank > UPSET_BANK or pitch > UPSET_PITCH
         roughness = (plane["accelerations/Nz"] - 1) ** 2 + np.square(self._action - earlier).sum()
         cost = altitude / 50 + heading / 20 + 2 * roughness + max(0.0, bank - SOFT_BANK) / 2 + UPSET_COST * is_upset
-        return observation, -float(cost), is_upset, self._age >= STEPS, {}
+        return observation, -float(cost), is_upset, self._age >= STEPS, {"bank": bank}
 
     def _observe(self) -> Any:
         plane = self._plane

@@ -35,6 +35,7 @@ from control.table import (
     COMPARED,
     CONTENDERS,
     CONTROLLER,
+    EXPERT,
     GALA_RUNS,
     NORMALISED_SBX,
     ROWS,
@@ -42,7 +43,7 @@ from control.table import (
     print_tables,
     read_rows,
 )
-from control.tasks import TASKS, Training, make_controller
+from control.tasks import TASKS, Counting, Training, make_controller, score
 from control.tuning import measure_tuning
 
 CHECKS: Final = (0.1, 0.25, 0.5, 0.75)
@@ -70,7 +71,8 @@ class Checks:
         self._episodes = episodes
 
     def on_update(self, learner: Any) -> None:
-        self.result["failures"], checks = sum(learner.get_attr("failures")), self.result["checks"]
+        self.result.update(*learner.get_attr("tally"))
+        checks = self.result["checks"]
         if self._episodes and len(checks) < len(CHECKS) and learner.progress >= CHECKS[len(checks)]:
             model = learner.snapshot()
             if controller := getattr(model, "corrected", None):
@@ -78,9 +80,11 @@ class Checks:
             checks.append((learner.steps, play(self.env, model.predict, self._episodes)))
 
 
-def measure_gala(task: str, contender: str, env: Env, seed: int, steps: int, settings: list[str]) -> dict[str, Any]:
+def measure_gala(
+    task: str, contender: str, env: Counting, seed: int, steps: int, settings: list[str]
+) -> dict[str, Any]:
     """Train one of `GALA_RUNS`, and score the stored model."""
-    algorithm, correction = GALA_RUNS[contender]
+    (algorithm, correction), limit = GALA_RUNS[contender], TASKS[task].limit
     Checks.env, Checks.result = env, {"checks": []}
     with tempfile.TemporaryDirectory() as folder:
         run = gala.train(
@@ -90,17 +94,16 @@ def measure_gala(task: str, contender: str, env: Env, seed: int, steps: int, set
             total_steps=steps,
             seed=seed,
             callbacks=[{"id": Checks, "kwargs": {"episodes": TASKS[task].check_episodes}}],
-            evaluation=UNSCORED,
+            evaluation=UNSCORED | ({"limits": [{"key": limit[0], "atMost": limit[1]}]} if limit else {}),
             overrides=settings,
             output=folder,
             debug=True,
             progress=False,
         )
-        returns = play(env, gala.load(run.path, env, trained=True).predict, TASKS[task].episodes)
-    return {"returns": returns, **Checks.result}
+        return score(task, env, gala.load(run.path, env, trained=True).predict) | Checks.result
 
 
-def measure_sbx(task: str, env: Env, seed: int, steps: int, *, normalises: bool) -> dict[str, Any]:
+def measure_sbx(task: str, env: Counting, seed: int, steps: int, *, normalises: bool) -> dict[str, Any]:
     """Train the tuned SBX, if asked behind Stable-Baselines3's normalisation of observations and rewards."""
     from sbx import SAC
     from stable_baselines3.common.vec_env import DummyVecEnv, VecNormalize
@@ -117,15 +120,15 @@ def measure_sbx(task: str, env: Env, seed: int, steps: int, *, normalises: bool)
             if episodes := TASKS[task].check_episodes:
                 checks.append((model.num_timesteps, play(env, predict, episodes)))
         model.learn(steps - model.num_timesteps, reset_num_timesteps=False)
-        return {"returns": play(env, predict, TASKS[task].episodes), "checks": checks, "failures": training.failures}
+        return score(task, env, predict) | {"checks": checks} | training.tally
 
 
 def measure(task: str, contender: str, seed: int = 0, steps: int = 0, settings: Any = ()) -> dict[str, Any]:
-    """Return a run's final `returns` and CPU time, and of a training its `failures` and `checks` (steps, returns)."""
+    """Return a run's final `score` and CPU time, and a training's `tally` and `checks` (steps, returns)."""
     began = sum(os.times()[:4])
-    with closing(TASKS[task].make()) as env:
-        if contender == CONTROLLER:
-            result: dict[str, Any] = {"returns": play(env, make_controller(task, env), TASKS[task].episodes)}
+    with closing(Counting(task)) as env:
+        if contender in (CONTROLLER, EXPERT):
+            result = score(task, env, make_controller(task, env, is_expert=contender == EXPERT)) | env.tally
         elif contender == TUNED:
             result = measure_tuning(task, env, seed, steps)
         elif contender in GALA_RUNS:
@@ -154,10 +157,11 @@ def main() -> None:
     parser.add_argument("--set", action="append", default=[], metavar="PATH=VALUE", help="as for gala run")
     options, commit = parser.parse_args(), name_commit()
     for seed, task, contender in itertools.product(options.seeds, options.tasks, (CONTROLLER, *options.contenders)):
-        if (contender == TUNED and not TASKS[task].gains) or (contender in COMPARED and not TASKS[task].controller):
+        needed = {TUNED: TASKS[task].gains, EXPERT: TASKS[task].expert}.get(contender, True)
+        if not needed or (contender in COMPARED and not TASKS[task].controller):
             continue
         run: dict[str, Any] = {"task": task, "contender": contender}
-        if contender != CONTROLLER:
+        if contender not in (CONTROLLER, EXPERT):
             settings = options.set if contender in GALA_RUNS else []
             run |= {"seed": seed, "steps": options.steps or TASKS[task].steps, "settings": settings}
         if not any(run.items() <= row.items() for row in read_rows(options.rows)):

@@ -23,15 +23,15 @@ def has_failed(step: Step) -> bool:
 
 def play(env: Env, predict: Predict, episodes: int) -> list[float]:
     """Return the returns of the scenarios 0 to `episodes` - 1."""
-    return [round(play_episode(env, predict, scenario)[0], 4) for scenario in range(episodes)]
+    return [round(play_episode(env, predict, scenario), 4) for scenario in range(episodes)]
 
 
-def play_episode(env: Env, predict: Predict, scenario: int) -> tuple[float, bool]:
-    """Return the return of a scenario, and whether it has ended in a failure."""
+def play_episode(env: Env, predict: Predict, scenario: int) -> float:
+    """Return the return of a scenario."""
     observation, state, total = env.reset(seed=scenario)[0], None, 0.0
     while True:
         action, state = predict(observation, state)
-        observation, reward, terminated, truncated, _ = step = env.step(action)
+        observation, reward, terminated, truncated, _ = env.step(action)
         total += float(reward)
         if terminated or truncated:
-            return total, has_failed(step)
+            return total

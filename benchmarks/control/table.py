@@ -17,6 +17,7 @@ from scipy import stats
 
 ROWS: Final = Path(__file__).parents[1] / "results/control/runs.jsonl"
 CONTROLLER: Final = "controller"
+EXPERT: Final = "a better controller"
 SCRATCH: Final = "GALA-SAC"
 CORRECTING: Final = "GALA-SAC on the controller"
 SBX: Final = "SBX"
@@ -31,14 +32,16 @@ GALA_RUNS: Final = {
     MODEL_CORRECTING: ("GALA-MB", True),
 }
 """The algorithm of each, and whether it corrects the controller."""
-COMPARED: Final = (CONTROLLER, TUNED, CORRECTING, MODEL_CORRECTING)
+COMPARED: Final = (CONTROLLER, EXPERT, TUNED, CORRECTING, MODEL_CORRECTING)
 """The contenders that start from the controller, which are measured unless others are named."""
 CONTENDERS: Final = (*COMPARED, SCRATCH, MODEL_SCRATCH, SBX, NORMALISED_SBX)
 HELD_OUT: Final = ("lander", "inventory", "microgrid")
 """The tasks on which no default was chosen."""
+LIMITED: Final = ("cessna", "slew", "flame")
+"""The tasks that declare a limit."""
 HEADER: Final = (
     *("task", "contender", "steps", "score", "gain", "verdict", "gain of each seed, %"),
-    *("gain at the checks, %", "failures in training", "CPU seconds"),
+    *("gain at the checks, %", "failures in training", "breaches in training", "breaches in the score", "CPU seconds"),
 )
 
 Row = dict[str, Any]
@@ -70,17 +73,23 @@ def format_score(score: float) -> str:
     return f"{score:,.0f}" if abs(score) >= 99.95 else f"{score:#.3g}"
 
 
-def summarise(runs: list[Row], controller: list[float]) -> list[str]:
+def _format_share(broken: int, episodes: int) -> str:
+    return f"{broken}/{episodes}"
+
+
+def summarise(runs: list[Row], controller: list[float], *, has_limit: bool) -> list[str]:
     """Return the cells of one contender's seeds, from `score` on."""
     leads, margin = [compute_lead(run["returns"], controller) for run in runs], compute_margin(runs, controller)
-    checks = zip(*(run["checks"] for run in runs), strict=False)
+    checks = zip(*(run.get("checks", ()) for run in runs), strict=False)
     earlier = [fmean(compute_lead(returns, controller) for _, returns in check) for check in checks]
     return [
         format_score(fmean(fmean(run["returns"]) for run in runs)),
         f"{100 * fmean(leads):+,.1f} ± {100 * margin:,.1f} %",
         "better" if fmean(leads) > margin else "worse" if fmean(leads) < -margin else "undecided",
         *("; ".join(f"{100 * lead:+,.1f}" for lead in each) for each in (leads, earlier)),
-        "; ".join(f"{run['failures']:,}" for run in runs),
+        "; ".join(f"{run['failures']:,}" for run in runs if "seed" in run),
+        "; ".join(_format_share(run["breaches"], run["episodes"]) for run in runs if has_limit and "seed" in run),
+        "; ".join(_format_share(run["broken"], len(run["returns"])) for run in runs if has_limit),
         f"{fmean(run['cpu_seconds'] for run in runs):,.0f}",
     ]
 
@@ -89,9 +98,13 @@ def group_runs(rows: list[Row]) -> dict[tuple[str, int], list[Row]]:
     """Return the seeds of each name and number of steps. A name is a contender with its settings."""
     groups: dict[tuple[str, int], list[Row]] = {}
     trainings = [row for row in rows if row["contender"] != CONTROLLER]
-    for row in sorted(trainings, key=lambda row: (CONTENDERS.index(row["contender"]), row["settings"], row["seed"])):
-        name = ", ".join([row["contender"], *(each.removeprefix("spec.hyperparameters.") for each in row["settings"])])
-        groups.setdefault((name, row["steps"]), []).append(row)
+    for row in sorted(
+        trainings, key=lambda row: (CONTENDERS.index(row["contender"]), row.get("settings"), row.get("seed"))
+    ):
+        name = ", ".join(
+            [row["contender"], *(each.removeprefix("spec.hyperparameters.") for each in row.get("settings", ()))]
+        )
+        groups.setdefault((name, row.get("steps", 0)), []).append(row)
     return groups
 
 
@@ -110,9 +123,13 @@ def format_table(rows: list[Row]) -> str:
     lines = []
     for task, controller in get_controllers(rows).items():
         title = f"**{task}**, held out" if task in HELD_OUT else f"**{task}**"
-        lines.append([title, CONTROLLER, "", format_score(fmean(controller)), *[""] * 6])
-        groups = group_runs([row for row in rows if row["task"] == task and row["contender"] in COMPARED])
-        lines += [["", name, f"{steps:,}", *summarise(runs, controller)] for (name, steps), runs in groups.items()]
+        own = [row for row in rows if row["task"] == task and row["contender"] in COMPARED]
+        broken = next(row.get("broken") for row in own if row["contender"] == CONTROLLER)
+        breaches = _format_share(broken or 0, len(controller)) if task in LIMITED else ""
+        lines.append([title, CONTROLLER, "", format_score(fmean(controller)), *[""] * 6, breaches, ""])
+        for (name, steps), runs in group_runs(own).items():
+            cells = summarise(runs, controller, has_limit=task in LIMITED and "broken" in runs[0])
+            lines.append(["", name, f"{steps:,}" if steps else "", *cells])
     return format_markdown(HEADER, lines)
 
 

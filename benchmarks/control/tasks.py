@@ -1,4 +1,4 @@
-"""Eleven public simulators with a conventional controller each, two without one, and the sizes of their runs.
+"""Thirteen simulators with a conventional controller each, two without one, and the sizes of their runs.
 
 Each simulator's package is imported when it is created.
 """
@@ -16,9 +16,11 @@ import numpy as np
 from gymnasium.spaces import Box
 from gymnasium.wrappers import FlattenObservation, TimeLimit
 
-from control.cessna import Cessna, CessnaAutopilot
+from control.cessna import SOFT_BANK, Cessna, CessnaAutopilot
+from control.flame import MAX_AMPLITUDE, Flame, FlameLqg, FlameProportional
 from control.held_out import InventoryBaseStock, Lander, LanderHeuristic, Microgrid, MicrogridRules, make_inventory
-from control.scenarios import FIRST_TRAINING_SCENARIO, Env, Predict, Step, has_failed
+from control.scenarios import FIRST_TRAINING_SCENARIO, Env, Predict, Step, has_failed, play
+from control.slew import MAX_RATE, Slew, SlewFeedback, SlewPlan
 from control.wake import Wake, WakeTable
 
 
@@ -280,6 +282,10 @@ class Task(NamedTuple):
     """The episodes of the final score."""
     gains: int = 0
     """The number of `factors` on its gains that the controller takes."""
+    limit: tuple[str, float] | None = None
+    """A key of `info`, and the most that it may be."""
+    expert: Any = None
+    """The class of a better controller, which shows the room."""
 
 
 TASKS: Final = {
@@ -289,7 +295,9 @@ TASKS: Final = {
     "arm": Task(make_arm, ArmProportional, 10_000, 5, 20, gains=3),
     "quadrotor": Task(lambda: TimeLimit(Quadrotor(), 150), QuadrotorSe3, 10_000, 3, 10, gains=5),
     "highway": Task(make_highway, HighwayIdm, 1200, 0, 5),
-    "cessna": Task(Cessna, CessnaAutopilot, 8000, 3, 40, gains=8),
+    "cessna": Task(Cessna, CessnaAutopilot, 8000, 3, 40, gains=8, limit=("bank", SOFT_BANK)),
+    "slew": Task(Slew, SlewFeedback, 6000, 10, 100, gains=2, limit=("rate", MAX_RATE), expert=SlewPlan),
+    "flame": Task(Flame, FlameProportional, 6000, 5, 40, gains=2, limit=("amplitude", MAX_AMPLITUDE), expert=FlameLqg),
     "wake": Task(Wake, WakeTable, 6000, 5, 40, gains=4),
     "lander": Task(Lander, LanderHeuristic, 5000, 5, 50, gains=6),
     "inventory": Task(make_inventory, InventoryBaseStock, 5000, 5, 30, gains=3),
@@ -299,12 +307,30 @@ TASKS: Final = {
 }
 
 
-class Training(gym.Wrapper[Any, Any, Any, Any]):
-    """A task that draws each episode from the scenarios of the training, and counts its failures."""
+class Counting(gym.Wrapper[Any, Any, Any, Any]):
+    """A task that counts its episodes, its failures, and the episodes that break its limit."""
 
     def __init__(self, task: str) -> None:
         super().__init__(TASKS[task].make())
-        self.failures = 0
+        self.tally = dict.fromkeys(("episodes", "failures", "breaches"), 0)
+        self._limit, self._is_broken = TASKS[task].limit, False
+
+    def step(self, action: Any) -> Step:
+        _, _, terminated, truncated, info = result = super().step(action)
+        self._is_broken |= self._limit is not None and bool(info[self._limit[0]] > self._limit[1])
+        if terminated or truncated:
+            self.tally["episodes"] += 1
+            self.tally["failures"] += has_failed(result)
+            self.tally["breaches"] += self._is_broken
+            self._is_broken = False
+        return result
+
+
+class Training(Counting):
+    """A task that draws each episode from the scenarios of the training."""
+
+    def __init__(self, task: str) -> None:
+        super().__init__(task)
         self._scenarios = np.random.default_rng()
 
     def reset(self, *, seed: int | None = None, options: dict[str, Any] | None = None) -> tuple[Any, dict[str, Any]]:
@@ -312,15 +338,11 @@ class Training(gym.Wrapper[Any, Any, Any, Any]):
             self._scenarios = np.random.default_rng(seed)
         return super().reset(seed=int(self._scenarios.integers(FIRST_TRAINING_SCENARIO, 2**31)))
 
-    def step(self, action: Any) -> Step:
-        result = super().step(action)
-        self.failures += has_failed(result)
-        return result
 
-
-def make_controller(task: str, env: Any, *factors: Any) -> Predict:
+def make_controller(task: str, env: Any, *factors: Any, is_expert: bool = False) -> Predict:
     """Return the task's controller for `env`, with its actions clipped to the space as GALA clips them."""
-    controller, space = TASKS[task].controller(env, *factors), env.action_space
+    controller = (TASKS[task].expert if is_expert else TASKS[task].controller)(env, *factors)
+    space = env.action_space
 
     def predict(observation: Any, state: Any) -> tuple[Any, Any]:
         if state is None and hasattr(controller, "reset"):
@@ -328,3 +350,9 @@ def make_controller(task: str, env: Any, *factors: Any) -> Predict:
         return np.clip(controller(observation), space.low, space.high).astype(space.dtype), True
 
     return predict
+
+
+def score(task: str, env: Counting, predict: Predict) -> dict[str, Any]:
+    """Return the `returns` of the scored episodes, and the number of those that have `broken` the limit."""
+    earlier, returns = env.tally["breaches"], play(env, predict, TASKS[task].episodes)
+    return {"returns": returns, "broken": env.tally["breaches"] - earlier}

@@ -164,6 +164,7 @@ ALGORITHMS: Final[Mapping[str, AlgorithmTraits]] = MappingProxyType(
             learns_model=True,
             # Every gradient of the policy is cut to this length, so one that explodes moves it no further than others.
             defaults={"learning_rate": 5e-4, "rollout_length": 8, "max_gradient_norm": 1e-3},
+            former_defaults={"learning_rate": 5e-4},
         ),
         GALA: AlgorithmTraits(default_role=names.ROLE_LEARNER, gossips=True),
         A2C: _SYNCHRONOUS,

@@ -172,7 +172,7 @@ def test_the_verdict_and_the_limits_reach_the_status_and_kubectl_get(api_namespa
     answer["card"] = card | {"evaluation": {"greedy": {"meanReturn": 9.5}}}
     api_namespace.start_pod("pole-results", ip=ip)
     message = wait_condition(api_namespace, "Failed", "ScoreTooLow")["message"]
-    assert "failIfWorse: the trained correction breaks limits more often than the controller (peak)" in message
+    assert "failIfWorse: the trained correction breaks limits more than the controller (peak)" in message
     summary = "breaks limits +4.00 (+1.25 to +6.50), controller delivered"
     model = api_namespace.get("galaruns", "pole")["status"]["finalModel"]
     assert (model["controller"], model["limits"]) == (compared | {"summary": summary}, card["limits"])

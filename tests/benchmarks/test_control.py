@@ -41,11 +41,11 @@ def test_the_tables_average_the_seeds_and_keep_other_settings_and_tasks_apart(lo
         {"task": "lander", "contender": "controller", "returns": [4, 4]},
     ]
     assert load("table").format_table(rows).splitlines()[2:] == [
-        "| **grid** | controller |  | -100 |  |  |  |  |  |  |",
-        f"|  | {MB} | 4,000 | -90.0 | +10.0 ± 254.1 % | undecided | -10.0; +30.0 | +20.0 | 3; 1,200 | 15 |",
-        f"|  | {MB}, x=1 | 4,000 | -1,500 | -1,400.0 ± 0.0 % | worse | -1,400.0 |  | 0 | 10 |",
-        "| **lander**, held out | controller |  | 4.00 |  |  |  |  |  |  |",
-        f"|  | {MB} | 100 | 5.00 | +25.0 ± 0.0 % | better | +25.0 |  | 0 | 10 |",
+        "| **grid** | controller |  | -100 |  |  |  |  |  |  |  |  |",
+        f"|  | {MB} | 4,000 | -90.0 | +10.0 ± 254.1 % | undecided | -10.0; +30.0 | +20.0 | 3; 1,200 |  |  | 15 |",
+        f"|  | {MB}, x=1 | 4,000 | -1,500 | -1,400.0 ± 0.0 % | worse | -1,400.0 |  | 0 |  |  | 10 |",
+        "| **lander**, held out | controller |  | 4.00 |  |  |  |  |  |  |  |  |",
+        f"|  | {MB} | 100 | 5.00 | +25.0 ± 0.0 % | better | +25.0 |  | 0 |  |  | 10 |",
     ]
     assert load("table").format_scratch(rows).splitlines() == [
         "| task | steps | controller | GALA-MB | SBX |",
@@ -90,8 +90,27 @@ def test_a_training_counts_its_failures_and_never_sees_a_scored_scenario(load, m
     for seed, action in [(0, 1), (None, -1), (None, 1), (0, -1)]:
         training.reset(seed=seed)
         seen.append(training.step([action])[1])
-    assert training.failures == 2
+    assert training.tally == {"episodes": 4, "failures": 2, "breaches": 0}
     assert seen[0] == seen[3]
     assert len(set(seen)) == 3
     assert min(seen) >= tasks.FIRST_TRAINING_SCENARIO
     assert load("scenarios").play(Trap(), lambda observation, state: ([0], None), 3) == [0, 1, 2]
+
+
+def test_the_table_has_the_breaches_of_a_limit_beside_the_controllers(load):
+    rows = [
+        make_run(1, [-50, -50], task="slew", broken=0, breaches=3, episodes=80),
+        {"task": "slew", "contender": "controller", "returns": [-90, -110], "broken": 1},
+    ]
+    own, trained = load("table").format_table(rows).splitlines()[2:]
+    assert (own.endswith("|  | 1/2 |  |"), trained.endswith("| 3/80 | 0/2 | 10 |")) == (True, True)
+    assert {name for name, task in load("tasks").TASKS.items() if task.limit} == {*load("table").LIMITED}
+
+
+@pytest.mark.parametrize("task", ["slew", "flame"])
+def test_the_better_controller_of_a_task_is_better_and_keeps_its_limit(load, task):
+    tasks, play = load("tasks"), load("scenarios").play
+    env = tasks.Counting(task)
+    better = sum(play(env, tasks.make_controller(task, env, is_expert=True), 4))
+    assert env.tally == {"episodes": 4, "failures": 0, "breaches": 0}
+    assert 0.6 < better / sum(play(env, tasks.make_controller(task, env), 4)) < 0.85

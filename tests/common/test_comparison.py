@@ -24,7 +24,7 @@ def test_the_critical_values_are_students(freedom, tabulated):
         (
             {"verdict": "breaks limits", "brokenLimits": ["peak", "flow"]},
             "breaks limits +4.03 (+1.20 to +16.0)",
-            f"breaks limits more often than the controller (peak, flow): {FIGURES}",
+            f"breaks limits more than the controller (peak, flow): {FIGURES}",
             False,
         ),
         ({"verdict": "incomplete", "error": "it\nraised."}, "incomplete", f"incomplete: it raised; {FIGURES}", False),
@@ -52,7 +52,7 @@ def test_a_missing_comparison_is_incomplete_and_does_not_pass(found):
 @pytest.mark.parametrize(
     ("tally", "words", "is_kept"),
     [
-        (KEPT, "worst 0.9, broken in 0 of 10 episodes", True),
+        (KEPT, "worst 0.9, broken in 0 of 10 episodes (a rate of up to 26 % is possible)", True),
         (KEPT | {"worst": 0.95004, "broken": 8}, "worst 0.95004, broken in 8 of 10 episodes", False),
         (KEPT | {"unmeasured": 1}, "worst 0.9, broken in 0 and not measured in 1 of 10 episodes", False),
         ({"broken": 0, "unmeasured": 10, "episodes": 10}, "not measured in 10 of 10 episodes", False),

@@ -5,7 +5,6 @@ import json
 import subprocess
 import sys
 
-import numpy as np
 import pytest
 
 import gala
@@ -13,6 +12,7 @@ from controlled_plants import Oven
 from corrected_run import evaluate_as_json, make_run, record_training
 from gala.spec import Controller
 from gala_worker import finalize
+from gala_worker.evaluation.final import verdict
 from gala_worker.system.user_code.controller_hashes import describe_change, identify_controller
 
 FILES = {
@@ -177,18 +177,24 @@ def test_other_kwargs_are_a_change(install):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("one_compute_thread")
-def test_loading_and_evaluating_warn_only_of_another_controller(install, tmp_path, capsys):
+def test_a_correction_acts_only_with_its_own_controller(install, tmp_path, capsys, monkeypatch):
     install()
     (folder := tmp_path / "run").mkdir()
     record_training(make_run(folder, "mill:control"))
+    monkeypatch.setattr(verdict, "judge", lambda *arguments: {"verdict": "better"})
+    assert finalize.finalize(folder)["controller"]["delivered"] is False
     install()
-    gala.load(folder, env := Oven()).predict(np.float32([0.5]))
+    assert not gala.load(folder, env := Oven()).is_controller
     assert evaluate_as_json(folder, capsys)[0]["warnings"] == []
     install("GAIN = 1.0", "GAIN = 2.0")
-    with pytest.warns(UserWarning, match=r"mill:control is not the one that the correction was trained on.*mill.GAIN"):
-        gala.load(folder, env)
-    assert "mill.GAIN changed" in evaluate_as_json(folder, capsys)[1]
-    assert "mill.GAIN changed" in finalize.finalize(folder)["notices"][0]
+    edited = r"mill:control is not the one that the correction was trained on.*mill.GAIN"
+    for trained in (False, True):
+        with pytest.warns(UserWarning, match=edited):
+            assert gala.load(folder, env, trained=trained).is_controller != trained
+    found, warnings = evaluate_as_json(folder, capsys)
+    assert (found["isController"], "mill.GAIN changed" in warnings) == (True, True)
+    found = finalize.finalize(folder)["controller"]
+    assert (found["verdict"], found["delivered"], "mill.GAIN changed" in found["error"]) == ("incomplete", True, True)
 
 
 SCRIPT = """
@@ -205,7 +211,7 @@ class Still:
 environment = {"id": "Pendulum-v1", "controller": {"id": Still, "correction": True}}
 run = gala.train(environment=environment, total_steps=16, evaluation={"episodes": 1}, progress=False)
 with warnings.catch_warnings(action="error", category=UserWarning):
-    gala.load(run.path)
+    gala.load(run.path, trained=True)
 """
 
 

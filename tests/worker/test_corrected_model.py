@@ -22,6 +22,10 @@ from gala_worker.model.flat import FlatState
 pytestmark = pytest.mark.usefixtures("one_compute_thread")
 
 
+def load(path, env):
+    return gala.load(path, env, trained=True)
+
+
 def play_as_in_training(run):
     """Return the powers of two episodes of the run's policy in its simulators."""
     simulators = make_simulators(run.plan.spec.environment, 1, resets_at_once=True)
@@ -48,7 +52,7 @@ def play_as_in_training(run):
 )
 def test_a_loaded_model_acts_as_in_the_training(tmp_path, controller, plant, fields):
     run, env = make_run(tmp_path, controller, plant.__name__, **fields), plant()
-    expected, model, powers = play_as_in_training(run), gala.load(run.file, env), []
+    expected, model, powers = play_as_in_training(run), load(run.file, env), []
     assert (model.observation_space, model.action_space) == (env.observation_space, env.action_space)
     for seed in (3, None):
         (observation, _), state = env.reset(seed=seed), None
@@ -63,7 +67,7 @@ def test_a_loaded_model_acts_as_in_the_training(tmp_path, controller, plant, fie
 
 
 def test_each_row_of_a_batch_has_its_own_controller(tmp_path):
-    model = gala.load(make_run(tmp_path, "Schedule", noise=0).file, Oven())
+    model = load(make_run(tmp_path, "Schedule", noise=0).file, Oven())
     starts = [True, True], [False, False], [False, True], [False, False]
     powers = [model.predict(np.zeros((2, 1)), episode_start=each)[0].ravel().tolist() for each in starts]
     assert powers == [[100, 100], [200, 200], [300, 100], [400, 200]]
@@ -72,14 +76,14 @@ def test_each_row_of_a_batch_has_its_own_controller(tmp_path):
 def test_a_controller_reads_its_own_simulator_or_asks_for_it(tmp_path):
     run, envs = make_run(tmp_path, "peek", noise=0), SyncVectorEnv([Oven] * 3)
     observations, _ = envs.reset(seed=0)
-    assert gala.load(run.file, envs).predict(observations)[0] == pytest.approx(1000 + 400 * observations)
+    assert load(run.file, envs).predict(observations)[0] == pytest.approx(1000 + 400 * observations)
     with pytest.raises(UsageError, match=r"peek reads its simulator.*gala.load\(path, env\)"):
-        gala.load(run.file, Oven()).predict(observations)
+        load(run.file, Oven()).predict(observations)
 
 
 def test_an_environment_with_other_action_bounds_is_refused(tmp_path):
     with pytest.raises(GalaError, match="corrects a controller within other action bounds"):
-        gala.load(make_run(tmp_path, "proportional").file, RescaleAction(Oven(), np.float32(-1), np.float32(1)))
+        load(make_run(tmp_path, "proportional").file, RescaleAction(Oven(), np.float32(-1), np.float32(1)))
 
 
 def test_a_pretrained_correction_needs_its_own_reach(tmp_path):
@@ -92,7 +96,7 @@ def test_a_pretrained_correction_needs_its_own_reach(tmp_path):
 
 
 def test_a_state_that_never_comes_back_gets_a_warning(tmp_path):
-    model = gala.load(make_run(tmp_path, "Schedule").file, Oven())
+    model = load(make_run(tmp_path, "Schedule").file, Oven())
     model.predict([0.0])
     with pytest.warns(UserWarning, match="Schedule starts anew at each call"):
         model.predict([0.0])
@@ -103,11 +107,11 @@ def test_a_state_that_never_comes_back_gets_a_warning(tmp_path):
 def test_an_onnx_model_takes_the_controllers_action(tmp_path, monkeypatch, algorithm):
     monkeypatch.chdir(tmp_path)
     run = make_run(tmp_path, "proportional", kwargs={"gain": 1500}, algorithm=algorithm)
-    assert export.main([".", "oven.onnx"]) == 0
+    assert export.main([".", "oven.onnx", "--trained"]) == 0
     observations = np.linspace(-1, 1, 9, dtype=np.float32)[:, None]
     inputs = {"observation": observations, "controller_action": 1000 + 1500 * observations}  # some are out of bounds
     (actions,) = onnxruntime.InferenceSession("oven.onnx").run(["action"], inputs)
-    assert actions == pytest.approx(gala.load(run.file, Oven()).predict(observations)[0], abs=0.05)
+    assert actions == pytest.approx(load(run.file, Oven()).predict(observations)[0], abs=0.05)
     assert np.abs(actions - inputs["controller_action"].clip(0, 2000)).max() > 10
 
 
@@ -117,9 +121,9 @@ def test_an_onnx_model_corrects_short_integers(tmp_path, monkeypatch, dtype):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(Oven, "action_space", Box(0, 2000, (1,), dtype))
     run = make_run(tmp_path, "proportional", kwargs={"gain": 2000})
-    assert export.main([".", "oven.onnx"]) == 0
+    assert export.main([".", "oven.onnx", "--trained"]) == 0
     observations = np.linspace(-0.5, 1, 7, dtype=np.float32)[:, None]
     inputs = {"observation": observations, "controller_action": (1000 + 2000 * observations).astype(dtype)}
     (actions,) = onnxruntime.InferenceSession("oven.onnx").run(["action"], inputs)
-    assert (actions.dtype, actions.tolist()) == (dtype, gala.load(run.file, Oven()).predict(observations)[0].tolist())
+    assert (actions.dtype, actions.tolist()) == (dtype, load(run.file, Oven()).predict(observations)[0].tolist())
     assert (actions != inputs["controller_action"].clip(0, 2000)).any()

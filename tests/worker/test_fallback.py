@@ -116,7 +116,7 @@ def test_the_controller_holds_until_an_extended_run_has_passed(tmp_path):
     assert (act(tmp_path, trained=True) < POWER).all()
     run.export(0, global_steps=2000)
     found = finalize.finalize(tmp_path)["controller"]
-    assert (found["verdict"], "delivered" in found) == ("better", False)
+    assert (found["verdict"], found["delivered"]) == ("better", False)
     assert (act(tmp_path) < POWER).all()
     assert model_card.read_metadata(tmp_path / "final/model.safetensors")["format"] == model_file.FORMAT
 
@@ -179,3 +179,20 @@ def test_the_best_model_is_chosen_on_other_episodes_than_those_of_the_verdict(tm
     seeds = periodic.call_args.kwargs["seed"], evaluation_seed(run.plan)
     chosen_on, judged_on = ({*itertools.chain(*layout.list_episodes(seed))} for seed in seeds)
     assert chosen_on.isdisjoint(judged_on)
+
+
+@pytest.mark.parametrize("verdict", ["better", "not distinguishable"])
+def test_a_correction_of_an_earlier_release_acts_only_if_its_card_says_better(tmp_path, verdict):
+    run = make_biased(tmp_path, -0.2)
+    card, file = finalize.finalize(tmp_path), tmp_path / "final/model.safetensors"
+    model = model_file.read_model(file)
+    del model.record["judgement"], model.record["correction"]["ranges"], card["controller"]["delivered"]
+    model_file.save_model(file, model, run.plan.spec)
+    card["controller"]["verdict"], card["sha256"] = verdict, model_card.hash_model(file)
+    file.with_name("card.json").write_text(json.dumps(card))
+    for path in (tmp_path, file):
+        if verdict == "better":
+            assert (act(path) < POWER).all()
+        else:
+            load_controller(path, verdict)
+    load_controller(shutil.copy(file, tmp_path / "alone.safetensors"), "it has no verdict")

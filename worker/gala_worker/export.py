@@ -10,7 +10,6 @@ import json
 import sys
 import textwrap
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -33,7 +32,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("run", metavar="RUN", type=Path, help="a run's folder")
     parser.add_argument("file", metavar="FILE.onnx", type=Path, help="the file to write")
     parser.add_argument("--best", action="store_true", help="export the best intermediate model, not the last one")
-    parser.add_argument("--trained", action="store_true", help="export the correction even after a fallback")
+    parser.add_argument("--trained", action="store_true", help="export the correction whatever its verdict")
     parser.add_argument("--per-key", action="store_true", help="take each entry of the observation as its own input")
     options = parser.parse_args(arguments)
     flags = {"best": options.best, "trained": options.trained, "per_key": options.per_key}
@@ -47,7 +46,7 @@ def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool, trained: bo
         from gala_worker.evaluation.evaluators import Player, require_policy
         from gala_worker.evaluation.spaces_probe import get_simulator_spaces
         from gala_worker.model import actor, guard, onnx_export
-        from gala_worker.observability.correction_record import list_warnings
+        from gala_worker.observability import correction_record
         from gala_worker.players import enter_code_folder, load_best, load_newest, open_plan
         from gala_worker.system import files
     files.check_file(file, str(file), [".onnx"])
@@ -57,7 +56,7 @@ def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool, trained: bo
     enter_code_folder()
     require_policy(plan, "gala export")
     with Player(plan.spec, episodes=1) as evaluator:
-        source = (load_best if best else partial(load_newest, trained=trained))(evaluator, run_dir, plan)
+        source = (load_best if best else load_newest)(evaluator, run_dir, plan, trained=trained)
         actions = reorder(evaluator.simulators.environment_action_space, plan.spec.environment.key_order[1])
         spaces = evaluator.simulators.observation_space, actions
         policy, observed = evaluator.policy, spaces[0]
@@ -68,10 +67,10 @@ def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool, trained: bo
         model = onnx_export.make_onnx(
             policy, observed, spaces[1], per_key=per_key, with_value=not has_critic, reach=reach
         )
-    if controller is not None and policy.guard is not None:
-        warnings = list_warnings(source.record, controller, "--trained", trained=trained)
-        warnings += [guard.UNRECORDED] if policy.guard.seen is None and not policy.guard.blocks_all else []
-        sys.stderr.writelines(f"warning: {each}\n" for each in warnings)
+    if standing := source.standing:
+        is_unrecorded = standing.guard.seen is None and not standing.guard.blocks_all
+        sys.stderr.writelines(f"warning: {each}\n" for each in standing.warnings + [guard.UNRECORDED] * is_unrecorded)
+        model.metadata_props.update(correction_record.describe_for_export(source.record, standing))
     model.metadata_props.update(
         {
             "run": plan.run_name,
@@ -87,6 +86,7 @@ def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool, trained: bo
     except OSError as error:
         raise UsageError(f"{file}: cannot be written: {error.strerror}") from error
     sys.stdout.write(f"{file}: {plan.spec.environment.id}, {source.words}\n")
+    sys.stdout.writelines([f"  {standing.words}\n"] if standing and not standing.guard.blocks_all else [])
     for value in model.graph.inputs:
         sys.stdout.write(f"  takes {_described(value)}\n{textwrap.indent(value.doc_string or '', '    ')}\n")
     sys.stdout.writelines(f"  gives {_described(value)}\n" for value in model.graph.outputs)

@@ -28,7 +28,7 @@ from torch import Tensor
 
 from gala import names, scores
 from gala.errors import MAX_SHOWN_VALUE, CheckpointError, GalaError, RunError
-from gala.formats import host_records, model_card, simulator_restarts, worker_status
+from gala.formats import comparison, host_records, model_card, simulator_restarts, worker_status
 from gala.formats.notices import (
     KINDS,
     MAX_KEPT_NOTICES,
@@ -59,7 +59,7 @@ from gala_worker.evaluation.results.progress import throttle
 from gala_worker.evaluation.scheduling.isolation import has_independent_instances
 from gala_worker.gossip import history
 from gala_worker.model.flat import ModelDescription, Schema
-from gala_worker.observability import correction_record, servers
+from gala_worker.observability import correction_record, mishaps, servers
 from gala_worker.observability.metrics import read_records
 from gala_worker.observability.telemetry import describe_network
 from gala_worker.players import evaluation_seed, open_plan
@@ -73,7 +73,7 @@ early, or restarted from an old state near the end."""
 PROGRESS_SECONDS: Final = 5.0
 """Interval between the progress lines of an evaluation."""
 PACKAGES: Final = ("torch", "gymnasium", "ale_py", "numpy")
-CARD_FORMAT: Final = 11
+CARD_FORMAT: Final = 12
 """See common/gala/formats/README.md."""
 
 Progress = Callable[[dict[str, Any]], None]
@@ -109,6 +109,8 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
         card[worker_status.LOST_STEPS] = lost
     of_training += describe_lost_steps(lost) + _add_hosts(card, dict(zip(plan.ranks, files, strict=True)))
     of_training += (notice for file in files for notice in read_events(read_records(file, "event")))
+    if training := mishaps.add_up([*map(read_last_train_record, files)]):
+        card[comparison.TRAINING] = training
     is_suspicious = _add_restarts(card, files, plan)
     of_training += servers.check_learners(read_records(file, "event") for file in files)
     # A status has room for only the first of the card's notices, which must include those of the final evaluation.
@@ -140,10 +142,7 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
         save((), {})
     else:
         notices += FinalScores(card, run_dir, plan, progress, save, PROGRESS_SECONDS).add(model, best, threads)
-    delivery.settle()
-    if controller and (changes := correction_record.list_warnings(record, controller, "", trained=True)):
-        notices[:0] = (Notice(Kind.GENERAL, each) for each in changes)
-        save((), {})
+    delivery.settle(correction_record.describe_edit(record, controller) if controller else "")
     # After the evaluation has closed its simulator, which may hold the only licence.
     if _may_depend_on_hash_seed(plan, notices) and (found := hash_order.check_hash_order(plan.spec)):
         save(found, {})

@@ -35,7 +35,7 @@ def evaluate(
 
     Args:
         run: a run, its folder, its name under runs/, or its storage URI.
-        episodes: by default `spec.evaluation.episodes`.
+        episodes: by default those of the run's final evaluation.
         seed: that of the episodes. By default a new one, which the result has.
         kwargs: laid over the environment's. The values must be JSON.
         overrides: assignments such as `spec.evaluation.failIfLimitBroken=true`.

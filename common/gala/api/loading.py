@@ -54,7 +54,7 @@ def load(path: str | os.PathLike[str], env: Any = None, *, best: bool = False, t
         env: a Gymnasium environment or vector environment with the spaces of the run's. Without it, the run's
             environment is created once, in a subprocess, to read them.
         best: for a run's folder, load the best intermediate model instead of the last one.
-        trained: load the trained correction, even if the run's model is its controller itself.
+        trained: let a trained correction act, although it has not got the verdict `better` with this controller.
 
     Raises:
         GalaError: there is no usable model at `path`, or its environment or network cannot be created.

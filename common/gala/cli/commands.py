@@ -199,16 +199,14 @@ def plan(
 
 
 Best = Annotated[bool, typer.Option("--best", help="Use the best-scoring model of the run instead of the last one.")]
-Trained = Annotated[
-    bool, typer.Option("--trained", help="Use the trained correction, even if the run's model is its controller.")
-]
+Trained = Annotated[bool, typer.Option("--trained", help="Use the trained correction, whatever its verdict.")]
 
 
 @app.command()
 def evaluate(
     run: Run,
     episodes: Annotated[
-        int | None, typer.Option(help="Number of episodes. Default: spec.evaluation.episodes.", min=1, metavar="N")
+        int | None, typer.Option(help="Number of episodes. Default: those of the final evaluation.", min=1, metavar="N")
     ] = None,
     video: Annotated[
         Path | None, typer.Option(help="Record a video of one episode (.gif or .mp4).", metavar="FILE")

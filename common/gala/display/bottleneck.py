@@ -73,6 +73,8 @@ def _advise(name: str, spec: Mapping[str, Any], gpu_utilization: float | None) -
         return _advise_on_simulators(spec, algorithm)
     if algorithm.replays and name == "learning":  # every learner makes the gradient steps of the whole run
         advice = "lower hyperparameters.gradientStepsPerStep or use GALA-PPO, both of which need more steps"
+        if at(spec, "environment", "controller", "correction"):
+            advice = "that is usual for a correction, which spends CPU time to need few steps"
     elif gpu_utilization is None:
         advice = "add learners and CPU cores, or use a GPU if the network is large"
     elif gpu_utilization >= BUSY_GPU:

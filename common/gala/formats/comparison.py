@@ -9,7 +9,8 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from gala.scores import decimal_places
-from gala.support.safe_json import array, count, number, text
+from gala.support.plural import format_plural
+from gala.support.safe_json import array, count, mapping, number, text
 
 KEY: Final = "controller"
 """Holds the controller's `id`, the keys of its evaluation, and those of the verdict."""
@@ -18,10 +19,24 @@ ERROR: Final = "error"
 DIFFERENT_STARTS: Final = "differentStarts"
 """The number of pairs whose first observations differ, as in a simulator that ignores its seed; absent if 0."""
 BROKEN_LIMITS: Final = "brokenLimits"
-"""The keys of the `gala.formats.limits` that the model breaks more often than the controller; absent if none."""
+"""The keys of the `gala.formats.limits` that the model breaks more than the controller; absent if none."""
 DELIVERED: Final = "delivered"
-"""True if the run's model is the controller itself, because the trained correction has not passed; absent otherwise."""
-DELIVERY: Final = "the run's model is the controller itself; the scores are those of the trained correction"
+"""Whether the model of a run with a correction is the controller itself. Up to card 11, false is absent."""
+DISASTERS: Final = "unmetDisasters"
+"""The training's episodes that keep the verdict from being `BETTER`; absent if there are none."""
+GAIN: Final = "gain"
+"""The difference as a share of the size of the controller's mean return."""
+TRAVEL: Final = "travel"
+"""By action, the model's and the controller's mean sum of an episode's changes."""
+INFO_DIFFERENCES: Final = "infoDifferences"
+"""By `info` value, the `difference` with the ends of its interval."""
+TRAINING: Final = "training"
+"""In a card and in train records, holds the `episodes` of the training, and those with each of the `MISHAPS`."""
+MISHAPS: Final = {
+    "brokenLimits": "broke a limit",
+    "controllerFailures": "made the controller fail",
+    "earlyEnds": "ended early",
+}
 PAIRS: Final = "pairs"
 BETTER: Final = "better"
 WORSE: Final = "worse"
@@ -44,14 +59,34 @@ def passes(found: Mapping[str, Any]) -> bool:
     return get_verdict(found) in (BETTER, UNDECIDED) and (high or 0) >= 0
 
 
-def earns_delivery(found: Mapping[str, Any]) -> bool:
-    """Return whether a correction may act. One with a lower mean may not, even if chance could explain the loss."""
-    return passes(found) and (number(found, "difference") or 0) >= 0
+def describe_model(found: Mapping[str, Any]) -> str:
+    """Return a sentence on which model a run with a correction has; empty for another run."""
+    if found.get(DELIVERED) is True:
+        return "the run's model is the controller itself; the scores are those of the trained correction"
+    return "the run's model is the controller with the trained correction" * (found.get(DELIVERED) is False)
+
+
+def describe_training(card: Mapping[str, Any]) -> str:
+    """Return the counts of a card's `TRAINING` in words; empty if it has none."""
+    if not (episodes := count(card, TRAINING, "episodes")):
+        return ""
+    found = [f"{each:,} {words}" for key, words in MISHAPS.items() if (each := count(card, TRAINING, key))]
+    return f"of {format_plural(episodes, 'episode')}, {', '.join(found) or 'none broke a limit or ended early'}"
+
+
+def list_price(found: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """Return the labelled lines on what else differs between the players."""
+    pairs = {name: [*map(number, array(found, TRAVEL, name))] for name in mapping(found, TRAVEL)}
+    moved = [f"{name}: {it[0]:.3g} / {it[1]:.3g}" for name, it in pairs.items() if len(it) == 2 and None not in it]
+    lines = [("travel", f"model / controller in an episode; action {'; '.join(moved)}")] if moved else []
+    info = {name: mapping(found, INFO_DIFFERENCES, name) for name in mapping(found, INFO_DIFFERENCES)}
+    return lines + [("difference", f"{name} {', '.join(format_difference(each))}") for name, each in info.items()]
 
 
 def format_difference(found: Mapping[str, Any]) -> tuple[str, str]:
-    """Return the difference and its interval in words, such as `+2.00` and `95 % interval -0.48 to +4.48`."""
+    """Return the difference and its interval in words, such as `+2.00 (+4.0 %)` and `95 % interval -0.48 to +4.48`."""
     difference, ends = _format_figures(found)
+    difference += "" if (gain := number(found, GAIN)) is None else f" ({100 * gain:+,.1f} %)"
     return difference, f"95 % interval {ends}" if ends else "no interval"
 
 
@@ -77,7 +112,7 @@ def describe(found: Mapping[str, Any]) -> str:
         reason = " ".join(text(found, ERROR).split()).rstrip(".")
         parts = [f"{INCOMPLETE}: {reason or 'the model was scored without the controller'}"]
     if broken:
-        parts[verdict != BREAKS_LIMITS :] = [f"{BREAKS_LIMITS} more often than the controller ({broken})"]
+        parts[verdict != BREAKS_LIMITS :] = [f"{BREAKS_LIMITS} more than the controller ({broken})"]
     if not (paired := count(found, "pairedEpisodes")):
         return "; ".join(parts)
     difference, interval = format_difference(found)
@@ -86,6 +121,8 @@ def describe(found: Mapping[str, Any]) -> str:
         episodes = f"{paired:,} episode{'s' * (paired != 1)} each, of which {different:,} began differently"
     if "differenceHigh" not in found and verdict != INCOMPLETE:
         episodes += f" (spec.evaluation.episodes: {MIN_EPISODES} gives one)"
+    if disasters := count(found, DISASTERS):
+        episodes += f", which are too few to meet a disaster such as the training's {disasters:,}"
     separator = "; " if verdict == INCOMPLETE else ": "
     return f"{'; '.join(parts)}{separator}difference {difference}, {interval}, over {episodes}"
 

@@ -7,7 +7,7 @@ from typing import IO, Any, Final
 
 from gala.formats.worker_status import LATEST_RETURN, MEAN_RETURN
 
-FORMAT: Final = 15
+FORMAT: Final = 16
 RECENT_RETURN: Final = "recentReturn"
 MAX_PARTIAL_LINE: Final = 2**20
 """The bytes that are searched for the beginning of an unfinished last line."""

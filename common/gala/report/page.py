@@ -127,7 +127,8 @@ def _render_header(run: Run, shown: RunSnapshot, title: str = "") -> str:
 
 def _render_remarks(run: Run) -> Iterator[str]:
     if (verdict := get_verdict(run)) and verdict.fallback:
-        yield f'<p class="warning"><b>{escape(verdict.fallback)}</b></p>'
+        look = "note" if verdict.look == "better" else "warning"
+        yield f'<p class="{look}"><b>{escape(verdict.fallback)}</b></p>'
     if error := get_evaluation_error(run):
         yield f'<p class="warning">The final model is saved but has no score: {escape(error)}</p>'
     if network := get_network(run):

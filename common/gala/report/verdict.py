@@ -11,7 +11,6 @@ from gala.report.read import Record
 from gala.support.plural import format_plural
 from gala.support.safe_json import count, items, mapping, number
 
-FALLBACK: Final = "The run's model is the controller itself. The scores and the verdict are those of the trained model."
 _LOOKS: Final = {
     comparison.BETTER: ("better", "▲"),
     comparison.WORSE: ("worse", "▼"),
@@ -51,6 +50,9 @@ class Verdict:
     caveat: str = ""
     """A few words on what the label does not show."""
     fallback: str = ""
+    """The sentence on which model the run has."""
+    price: Sequence[str] = ()
+    """Lines on what else differs between the players, and on the training."""
     limits: Sequence[LimitRow] = ()
 
     @property
@@ -81,8 +83,10 @@ def read_verdict(card: Record) -> Verdict | None:
     difference, interval = ("", "") if value is None else comparison.format_difference(found)
     is_replaced = found.get(comparison.DELIVERED) is True
     is_broken = verdict != comparison.BREAKS_LIMITS and any(row.is_broken for row in rows)
-    remarks = {comparison.BROKEN_LIMITS, comparison.DIFFERENT_STARTS} & found.keys()
+    remarks = {comparison.BROKEN_LIMITS, comparison.DIFFERENT_STARTS, comparison.DISASTERS} & found.keys()
     is_plain = verdict != comparison.INCOMPLETE and "differenceHigh" in found and not remarks
+    model = comparison.describe_model(found)
+    lines = [*comparison.list_price(found), ("training", comparison.describe_training(card))]
     return Verdict(
         title="Against the controller",
         look=look,
@@ -93,6 +97,7 @@ def read_verdict(card: Record) -> Verdict | None:
         value=value,
         reason="" if is_plain else comparison.describe_in_sentence(found),
         caveat="the run's model is the controller" if is_replaced else "breaks a limit" * is_broken,
-        fallback=FALLBACK * is_replaced,
+        fallback=model and f"{model.capitalize()}.",
+        price=[f"{label.capitalize()}: {words}" for label, words in lines if words],
         limits=rows,
     )

@@ -19,6 +19,7 @@ from gala.formats.ring_split import name_learners
 from gala.formats.simulator_restarts import RestartTally
 from gala.run_folder.rundir import RunDirectory, read_last_train_record
 from gala.spec import Evaluation, GalaRun, add_name_suffix
+from gala.spec.evaluation import MAX_EPISODES
 from gala.storage import run_uri
 from gala.support.arguments import is_python
 from gala.support.cores import available_cores
@@ -85,6 +86,8 @@ def format_outcome(directory: RunDirectory, wall_seconds: float) -> list[str]:
 def _format_next_steps(directory: RunDirectory, run: GalaRun, source: Path | None) -> list[str]:
     name = add_name_suffix(directory.path.name, "more")
     path, more = (shlex.quote(format_path(each)) for each in (directory.path, directory.path.with_name(name)))
+    if run.spec.environment.corrected and run.spec.trainer is None:
+        return ["Next:", *_advise_on_correction(directory, run, path)]
     learners = min(2 * run.spec.learners, available_cores(), names.MAX_LEARNERS)
     if learners > run.spec.learners:
         options, change = ["--learners", str(learners)], f"{learners} learners"
@@ -101,6 +104,24 @@ def _format_next_steps(directory: RunDirectory, run: GalaRun, source: Path | Non
         f"  tensorboard --logdir {path}",
         "      browse every learner's metrics",
     ]
+
+
+def _advise_on_correction(directory: RunDirectory, run: GalaRun, path: str) -> list[str]:
+    found = mapping(json_file(directory.card_file), comparison.KEY)
+    episodes, verdict = count(found, "pairedEpisodes") or 0, comparison.get_verdict(found)
+    steps = {f"gala evaluate {path} --trained": "play the comparison again, after you have mended its cause"}
+    if verdict == comparison.BETTER:
+        steps = {
+            f"gala evaluate {path}": "compare again; --set spec.evaluation.kwargs.NAME=VALUE changes the plant",
+            f"gala export {path} model.onnx": "write the correction for use without GALA",
+        }
+    elif verdict != comparison.INCOMPLETE:
+        longer = build_run_command(directory, "--set", f"spec.totalSteps={2 * run.spec.total_steps}")
+        steps = {longer: "train on for as long again, and compare anew"}
+        if verdict == comparison.UNDECIDED and (number(found, "difference") or 0) > 0 and 10 * episodes <= MAX_EPISODES:
+            more = build_run_command(directory, "--set", f"spec.evaluation.episodes={10 * episodes}")
+            steps = {more: "decide on more episodes, without further training", **steps}
+    return [line for command, words in steps.items() for line in (f"  {command}", f"      {words}")]
 
 
 def suggest_evaluation(directory: RunDirectory, environment_id: str, *, has_trainer: bool) -> list[str]:
@@ -169,8 +190,9 @@ def describe_judgement(results: Mapping[str, Any]) -> list[tuple[str, str]]:
     found = mapping(results, comparison.KEY)
     lines = [("controller", f"{format_evaluation(found)} ({text(found, 'id')})")] if "meanReturn" in found else []
     lines += (("limit", limits.describe(row)) for row in items(results, limits.KEY))
-    lines += [("verdict", comparison.describe(found))] if found else []
-    return lines + [("delivered", comparison.DELIVERY)] * (found.get(comparison.DELIVERED) is True)
+    lines += [("training", comparison.describe_training(results)), *comparison.list_price(found)]
+    lines += [("verdict", comparison.describe(found)), ("delivered", comparison.describe_model(found))] if found else []
+    return [each for each in lines if each[1]]
 
 
 def describe_missing_score(card: Mapping[str, Any]) -> str:

@@ -17,6 +17,8 @@ OF_CORRECTIONS: Final = GALA_MB
 """The default algorithm of a correction to a controller, if it can train the document's policy."""
 DEFAULT_STEPS: Final = 40_000_000
 DEFAULT_MODEL_STEPS: Final = 10_000
+CORRECTION_RATE: Final = 1.5e-3
+"""GALA-MB's with a correction, whose pull and imagined comparisons keep it from following a young model."""
 SCRATCH_GRADIENT_NORM: Final = 1.0
 """GALA-MB's without a correction. If all gradients got one length, the few that meet a sharp choice would not count."""
 DEFAULT_SIMULATORS: Final = 16
@@ -149,7 +151,9 @@ def choose_defaults(spec: Mapping[str, Any]) -> dict[str, Any]:
     """Return the defaults that differ from GALA-A2C's, by Python name. Only the spec's algorithm must be valid."""
     traits = ALGORITHMS[spec["algorithm"]]
     defaults = dict(traits.defaults)
-    if traits.learns_model and not at(spec, "environment", "controller", "correction"):
+    if traits.learns_model and at(spec, "environment", "controller", "correction"):
+        defaults["learning_rate"] = CORRECTION_RATE
+    elif traits.learns_model:
         defaults["max_gradient_norm"] = SCRATCH_GRADIENT_NORM
     if traits.update != "PPO":
         return defaults

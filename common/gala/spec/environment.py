@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, NamedTuple
 
 from pydantic import Field, PrivateAttr, StringConstraints
 
 from gala import names
 from gala.formats.conventions import CURRENT, OWN_ORDER, KeyOrder
+from gala.formats.limits import Bound
 from gala.spec.base import (
     CONTROLLER,
     EMPTY_MEANS_UNSET,
@@ -43,7 +44,7 @@ class Controller(Section):
     id: Annotated[str, StringConstraints(max_length=253, pattern=CONTROLLER)] = Field(
         description="zero, random, or package.module:name of a function of the observation, or of a class whose"
         " instances are called with it. Either gets the simulator if it has a parameter env. A class is constructed"
-        " for each episode, unless it has a method reset."
+        " for each episode, unless it has a method reset. Its method on_applied is told each action that was applied."
     )
     kwargs: FreeObject = Field(default={}, description="Keyword arguments for the function or the constructor.")
     correction: Switch = Field(
@@ -58,6 +59,26 @@ class Controller(Section):
 
 InfoKey = Annotated[str, StringConstraints(min_length=1, max_length=64)]
 InfoKeys = Annotated[Annotated[tuple[InfoKey, ...], Field(max_length=MAX_INFO_KEYS)] | None, EMPTY_MEANS_UNSET]
+
+
+class Watch(NamedTuple):
+    """What simulators record about a run's limits."""
+
+    bounds: tuple[Bound, ...] = ()
+    explores: bool = False
+    """Whether a correction is being trained, so that a failure of its controller only ends the episode."""
+    gives_peaks: bool = False
+    """Whether the learner gets each step's peaks, one for each of the `bounds`."""
+
+    @property
+    def keys(self) -> tuple[str, ...]:
+        """The limited `info` keys."""
+        return tuple(dict.fromkeys(bound.key for bound in self.bounds))
+
+    @property
+    def peak_names(self) -> list[str]:
+        """The names of the peaks that the learner gets."""
+        return [bound.name for bound in self.bounds if self.gives_peaks]
 
 
 class Environment(Section):
@@ -131,7 +152,7 @@ class Environment(Section):
 
     _conventions: int = PrivateAttr(default=CURRENT)
     _key_order: KeyOrder = PrivateAttr(default=OWN_ORDER)
-    _limited_keys: tuple[str, ...] = PrivateAttr(default=())
+    _watch: Watch = PrivateAttr(default=Watch())
 
     @property
     def conventions(self) -> int:
@@ -144,9 +165,9 @@ class Environment(Section):
         return self._key_order
 
     @property
-    def limited_keys(self) -> tuple[str, ...]:
-        """The `info` keys whose extremes each episode records: in an evaluation, those of its limits."""
-        return self._limited_keys
+    def watch(self) -> Watch:
+        """Set by `RunSpec.training_environment` and `evaluation_environment`."""
+        return self._watch
 
     @property
     def batch_simulators(self) -> int:
@@ -195,8 +216,8 @@ class Environment(Section):
         copy._key_order = order
         return copy
 
-    def with_limited_keys(self, keys: tuple[str, ...]) -> Environment:
-        """Return a copy with other `limited_keys`."""
+    def with_watch(self, watch: Watch) -> Environment:
+        """Return a copy with another `watch`."""
         copy = self.model_copy()
-        copy._limited_keys = keys
+        copy._watch = watch
         return copy

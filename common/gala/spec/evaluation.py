@@ -8,6 +8,7 @@ from typing import Annotated, Any, ClassVar, Final
 from pydantic import Field
 
 from gala.formats import comparison, limits
+from gala.formats.limits import Bound
 from gala.formats.worker_status import MAX_EVALUATIONS
 from gala.spec.base import (
     EMPTY_MEANS_UNSET,
@@ -25,6 +26,12 @@ from gala.spec.environment import MAX_INFO_KEYS, InfoKey
 from gala.support.safe_json import items, mapping
 
 DEFAULT_EVALUATION_SHARE: Final = 0.1
+DEFAULT_EPISODES: Final = 10
+MAX_EPISODES: Final = 10_000
+FINAL_EPISODES: Final = (20, 50, 100, 200, 500)
+FINAL_SHARE: Final = 0.3
+FINAL_SECONDS: Final = 60
+"""The final evaluation plays the most of these that fit both this share of the training's time and these seconds."""
 _UNIQUE_KEYS, _LIST_BY_KEY = unique_by("key")
 _Bound = Annotated[Number, Field(ge=-(10**15), le=10**15)]
 
@@ -55,6 +62,12 @@ class Limit(Section):
         ),
     )
 
+    @property
+    def bounds(self) -> list[Bound]:
+        """Its one or two sides."""
+        sides = (-1, self.at_least), (1, self.at_most)
+        return [Bound(self.key, sign, sign * value) for sign, value in sides if value is not None]
+
 
 class Evaluation(Section):
     """Evaluation of the policy on raw returns, in parallel with training."""
@@ -64,9 +77,11 @@ class Evaluation(Section):
         description="Evaluate each time the run's steps pass a multiple of this. 0 = only at the end. null means the"
         " same, but client-side kubectl apply drops it.",
     )
-    episodes: Annotated[Integer, Field(ge=1, le=10_000)] = Field(
-        default=10,
-        description="Episodes per evaluation. A batched environment rounds it up to a multiple of its simulators.",
+    episodes: Annotated[Integer, Field(ge=1, le=MAX_EPISODES)] | None = Field(
+        default=None,
+        description="Episodes per evaluation. A batched environment rounds it up to a multiple of its simulators."
+        f" Unset = {DEFAULT_EPISODES}; the final greedy evaluation plays up to {FINAL_EPISODES[-1]} if they take at"
+        f" most {FINAL_SHARE:.0%} of the training's time and {FINAL_SECONDS} s.",
     )
     max_time_share: Annotated[Number, Field(gt=0, le=1)] | None = Field(
         default=None,
@@ -82,14 +97,15 @@ class Evaluation(Section):
     fail_if_worse: Switch | None = Field(
         default=None,
         description="The run fails, as below minReturn, if the final model is worse than environment.controller or"
-        " breaks limits more often, or if their comparison is incomplete. Unset = each gives only a notice.",
+        " breaks limits more, or if their comparison is incomplete. Unset = each gives only a notice.",
     )
     limits: Annotated[
         Annotated[tuple[Limit, ...], Field(max_length=MAX_INFO_KEYS), _UNIQUE_KEYS] | None, EMPTY_MEANS_UNSET
     ] = Field(
         default=None,
-        description="Limits on numbers in `info`. The final evaluation reports the worst value and the episodes that"
-        " break each, for the model and the controller. Training does not see them.",
+        description="Limits on numbers in `info`. GALA-MB learns to keep them; other algorithms only count their"
+        " breaches. The final evaluation reports how often, how far and how long the model and the controller break"
+        " each.",
         json_schema_extra=_LIST_BY_KEY,
     )
     fail_if_limit_broken: Switch | None = Field(
@@ -148,6 +164,16 @@ class Evaluation(Section):
             remedy="declare them, such as [{key: peak, atMost: 0.95}], or remove it",
         ),
     )
+
+    @property
+    def usual_episodes(self) -> int:
+        """`episodes`, or else those of every evaluation but the final one."""
+        return self.episodes or DEFAULT_EPISODES
+
+    @property
+    def bounds(self) -> tuple[Bound, ...]:
+        """Those of all limits."""
+        return tuple(bound for limit in self.limits or () for bound in limit.bounds)
 
     def describe_unmet(self, results: Mapping[str, Any]) -> str:
         """Return which of `failIfWorse` and `failIfLimitBroken` a card or a status's final model misses, and why."""

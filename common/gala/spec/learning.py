@@ -14,7 +14,7 @@ from pydantic import Field, PrivateAttr
 from gala import names
 from gala.algorithms import VECTOR_PPO_DEFAULTS, default_overrides
 from gala.spec.base import Integer, Number, Rule, Section, Switch
-from gala.spec.defaults import MIN_DERIVED_ROLLOUT
+from gala.spec.defaults import CORRECTION_RATE, MIN_DERIVED_ROLLOUT
 from gala.spec.parsing.schema import BY_ALGORITHM
 
 DEFAULT_GRADIENT_STEPS: Final = 1.0
@@ -66,7 +66,7 @@ class Hyperparameters(Section):
     """Training hyperparameters. Defaults follow each algorithm's publication, and are for 16 simulators."""
 
     learning_rate: Annotated[Number, Field(gt=0, le=1)] = algorithm_dependent_field(
-        "learning_rate", 7e-4, "Step size of the optimiser."
+        "learning_rate", 7e-4, f"Step size of the optimiser; {CORRECTION_RATE} for a correction by GALA-MB."
     )
     learning_rate_schedule: Literal["constant", "linear", "settling", "adaptive"] = algorithm_dependent_field(
         "learning_rate_schedule",

@@ -488,9 +488,16 @@ def _read_comparison(found: Mapping[str, Any]) -> ControllerComparison | None:
     """Return a card's comparison within the limits of a status."""
     if not found:
         return None
-    numbers = ("meanReturn", worker_status.SUCCESS_RATE, "difference", "differenceLow", "differenceHigh")
+    numbers = (
+        "meanReturn",
+        worker_status.SUCCESS_RATE,
+        "difference",
+        "differenceLow",
+        "differenceHigh",
+        comparison.GAIN,
+    )
     lengths = {"id": 253, "verdict": 64, comparison.ERROR: failure_policy.MAX_MESSAGE}
-    counts = {key: count(found, key) for key in ("pairedEpisodes", comparison.DIFFERENT_STARTS)}
+    counts = {key: count(found, key) for key in ("pairedEpisodes", comparison.DIFFERENT_STARTS, comparison.DISASTERS)}
     return ControllerComparison.read(
         {key: number(found, key) for key in numbers}
         | {key: text(found, key)[:length] or None for key, length in lengths.items()}

@@ -53,7 +53,7 @@ def test_limits_and_the_fallback_are_shown_for_one_run_and_for_several(run: Synt
     run.judge("breaks limits", 2.0, key=MARKUP, brokenLimits=[MARKUP], **{comparison.DELIVERED: True})
     page = write(tmp_path, run)
     assert f"✕ {MARKUP} at most 0.95 worst 1.25, broken in 8 of 20 episodes worst 0.9, broken in 0 of" in page.text
-    assert "The run's model is the controller itself." in page.text
+    assert "The run's model is the controller itself; the scores" in page.text
     assert_self_contained(page)
     table = write(tmp_path, run, SyntheticRun(tmp_path, "plain", learners=1, seconds=10)).text.partition("Each run")[0]
     assert "pong ▼ Breaks limits +2.00, 95 % interval +0.500 to +3.50, 20 pairs, the run's model is the contr" in table

@@ -98,7 +98,7 @@ def record_training(run, *observations, rank=0, steps=0, is_recorded=True):
             watch = begin_record(run.plan, run.flat.schema.description, metrics, Counters(progress={0: steps}))
         metrics.event("started")
         for each in observations:
-            whole = {**(each if isinstance(each, dict) else {"observation": each}), "controller_action": [1000]}
+            whole = {"controller_action": [1000], **(each if isinstance(each, dict) else {"observation": each})}
             watch(simulators.observation_space, simulators.adapter.convert_input(whole)[0])
 
 

@@ -243,9 +243,9 @@ def test_a_controller_that_fails_later_in_its_check_gets_a_notice():
     "environment",
     [describe("leak"), describe("Forgetful", correction=True), describe("Forgetful", "controlled_plants:make_ovens")],
 )
-def test_a_state_that_outlasts_its_episode_gets_a_notice(environment):
-    (notice,) = check(environment)
-    assert "other actions for the same observations in a new episode" in notice
+def test_a_state_that_outlasts_its_episode_is_refused(environment):
+    with pytest.raises(SimulatorError, match="other actions for the same observations in a new episode"):
+        check(environment)
 
 
 @pytest.mark.slow

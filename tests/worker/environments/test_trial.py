@@ -1,14 +1,16 @@
 """What is refused before the training because the verdict would be false, and what is not."""
 
 from contextlib import closing
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
 
 from gala.errors import SimulatorError
+from gala.formats.limits import is_extreme
 from gala.spec import RunSpec
 from gala_worker.environments import make_simulators
-from gala_worker.environments.check import _play_controller, check_run
+from gala_worker.environments.check import _play_controller, check_controller, check_run
 from gala_worker.environments.creation.control.controller import RunningController
 from gala_worker.environments.infos import InfoTally
 from gala_worker.system.notices import Channel
@@ -29,6 +31,8 @@ def describe(plant, controller=None, options=(), wrappers=None, evaluation=(), *
 def play(monkeypatch):
     """Return the error and the notices of a controller's trial, in this process."""
     monkeypatch.setattr(RunningController, "listener", None)
+    monkeypatch.setattr(RunningController, "on_reset", None)
+    monkeypatch.setattr("gala_worker.environments.creation.control.leaks.gc", Mock(get_objects=list))  # spares pytest's
     monkeypatch.setattr("logging.disable", lambda level: None)
     return lambda *arguments, **options: _play_controller(describe(*arguments, **options))
 
@@ -45,6 +49,7 @@ def test_a_controller_in_degrees_outside_a_wrapper_that_rescales_is_refused():
         pytest.param("follow", {"bounds": [0, 1]}, "other units", id="percent for a share"),
         pytest.param("follow", {"wishes": [-1, 1]}, "other units", id="a share for degrees"),
         pytest.param("follow", {"wishes": [-9, 9], "bounds": [-9, 9], "wrappers": RESCALED}, "wrapper", id="a torque"),
+        pytest.param("follow", {"wishes": [-3, 3], "bounds": [-9, 9], "wrappers": RESCALED}, "wrapper", id="a third"),
         pytest.param("late_start", {"steps": 30, "wrappers": RESCALED}, "wrapper", id="mostly idle"),
         pytest.param("follow", {"bounds": [0, 1], "wrappers": [{"id": "ClipAction"}]}, "other units", id="hidden"),
     ],
@@ -55,25 +60,26 @@ def test_other_units_are_refused(play, controller, options, cause):
 
 
 @pytest.mark.parametrize(
-    ("controller", "options", "has_notice"),
+    ("controller", "options", "is_refused"),
     [
         pytest.param("follow", UNIT | {"options": {"gain": 1.2}}, False, id="now and then"),
-        pytest.param("follow", UNIT | {"options": {"gain": 3}}, False, id="in two of three steps"),
+        pytest.param("follow", UNIT | {"options": {"gain": 2.2}}, False, id="in every second step"),
         pytest.param("follow", UNIT | {"bounds": [-9, 9], "wrappers": RESCALED}, False, id="wrapped"),
         pytest.param("follow", UNIT | {"bounds": [0, 1], "wrappers": RESCALED}, False, id="wrapped share"),
-        pytest.param("follow", UNIT | {"options": {"gain": 3}, "wrappers": [{"id": "ClipAction"}]}, False, id="clip"),
+        pytest.param("follow", UNIT | {"options": {"gain": 2.2}, "wrappers": [{"id": "ClipAction"}]}, False, id="clip"),
         pytest.param("follow", {"bounds": [15, 22]}, False, id="at one bound"),
         pytest.param("follow", {"bounds": [-np.finfo(np.float32).max.item(), 0]}, False, id="without a range"),
+        pytest.param("follow", UNIT | {"options": {"gain": 4}}, True, id="far in every second step"),
         pytest.param("follow", UNIT | {"options": {"gain": 10}, "steps": 20}, True, id="in nine of ten steps"),
         pytest.param("cold_start", {"steps": 45}, True, id="for the first 30 steps"),
     ],
 )
-def test_a_controller_that_saturates_keeps_working(play, controller, options, has_notice):
+def test_a_controller_may_saturate_unless_it_is_often_far_outside(play, controller, options, is_refused):
     error, notices = play("Room", controller, **options)
-    assert (error, ["far outside" in each for each in notices]) == (None, [True] * has_notice)
+    assert ("let it clip its actions itself" in (error or ""), bool(error), notices) == (is_refused, is_refused, [])
 
 
-@pytest.mark.parametrize(("wishes", "bounds"), [([0, 1], [0, 1]), ([-2, 2], [-2, 2]), ([-3, 3], [-9, 9])])
+@pytest.mark.parametrize(("wishes", "bounds"), [([0, 1], [0, 1]), ([-2, 2], [-2, 2])])
 def test_the_simulators_units_get_a_notice_also_if_they_are_near_those_of_the_wrapper(play, wishes, bounds):
     """In its own units the controller is optimal. One in the wrapper's units could give the same actions."""
     error, [notice] = play("Room", "follow", wrappers=RESCALED, wishes=wishes, bounds=bounds, steps=100)
@@ -93,8 +99,16 @@ def test_an_evaluation_with_other_action_bounds_is_refused(controller):
 
 @pytest.mark.parametrize("controller", ["Integral", "Forgetful"])
 def test_a_state_that_outlasts_its_episode_is_found_in_a_controller_that_reads_the_simulator(play, controller):
-    error, [notice] = play("Leaky", controller)
-    assert (error, "other actions for the same observations in a new episode" in notice) == (None, True)
+    assert "other actions for the same observations in a new episode" in play("Leaky", controller)[0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("source", ["own", "shared", "global"])
+@pytest.mark.parametrize("leaks", [False, True])
+def test_a_random_controller_is_refused_only_if_it_also_keeps_a_state(source, leaks):
+    controller = {"id": "plants_at_risk:Dithering", "kwargs": {"source": source, "leaks": leaks}}
+    spec = RunSpec.model_validate({"environment": {"id": "plants_at_risk:Basin", "controller": controller}})
+    assert ("other actions for the same observations" in (check_controller(spec) or "")) == leaks
 
 
 @pytest.mark.parametrize(
@@ -130,15 +144,16 @@ def test_a_limit_that_can_be_measured_passes(key, only_last):
     check_run(describe("Tank", evaluation=limit(key), only_last=only_last))
 
 
-def test_only_evaluations_record_extremes_and_each_episode_has_its_own():
-    spec, found = describe("Tank", evaluation=limit(), rain=0), []
-    for environment in (spec.evaluation_environment, spec.environment):
+def test_each_episode_has_its_own_extremes_and_breaches():
+    spec, found = describe("Tank", evaluation={"limits": [{"key": "level", "atMost": 0.4}]}, rain=0), []
+    for environment in (spec.evaluation_environment, spec.training_environment):
         with closing(make_simulators(environment, 1)) as simulators:
             simulators.reset(0)
             for step in range(9):
                 simulators.step(np.array([int(step < 4)]))
             found += [episode.info for episode in simulators.pop_episodes()]
-    assert found == [{"min(level)": 0, "max(level)": 0.5}, {"min(level)": 0, "max(level)": 0}, {}, {}]
+    names = "min(level)", "max(level)", "steps(level)", "excess(level)"
+    assert [[each[name] for name in names] for each in found] == [[0, 0.5, 1, pytest.approx(0.1)], [0] * 4] * 2
 
 
 @pytest.mark.parametrize(
@@ -154,4 +169,6 @@ def test_extremes_cover_arrays_and_batches_and_do_not_forget_a_nan(steps, extrem
     tally = InfoTally(2, describe("Tank", evaluation=limit("v")).evaluation_environment)
     for infos in steps:
         tally.add(infos)
-    assert [tuple(value for _, value in numbers) for numbers in tally.finish(steps[-1], [0, 1])] == extremes
+    assert [
+        tuple(value for name, value in numbers if is_extreme(name)) for numbers in tally.finish(steps[-1], [0, 1])
+    ] == extremes

@@ -49,7 +49,7 @@ def test_a_limit_that_is_broken_in_the_middle_of_a_few_episodes_overrules_a_gain
     assert card["evaluation"]["greedy"]["info"]["level"] < 0.6, "neither the mean nor the last step shows it"
     assert limit["model"]["worst"] == pytest.approx(limit["controller"]["worst"] + 0.5)
     assert (0 < limit["model"]["broken"] < 10, limit["controller"]["broken"]) == (True, 0)
-    assert "failIfWorse: the final model breaks limits more often than the controller (level)" in error
+    assert "failIfWorse: the final model breaks limits more than the controller (level)" in error
     assert any("level at most 0.95: model worst 1." in line for line in summaries.format_models(RunDirectory(tmp_path)))
 
 

@@ -7,7 +7,8 @@ from hypothesis import strategies as st
 from scipy import stats
 
 from gala.formats import comparison
-from gala.spec import Limit
+from gala.spec import Limit, RunSpec
+from gala_worker.environments.infos import InfoTally
 from gala_worker.evaluation.final.verdict import judge, list_notices, measure_limits
 
 PEAK = [Limit(key="peak", atMost=0.95)]
@@ -18,8 +19,16 @@ def compare(differences, *arguments):
     return judge([(float(each), 0.0) for each in differences], *arguments)
 
 
+def tally(declared, values):
+    """Return the numbers of an episode of one step."""
+    spec = RunSpec.model_validate({"environment": {"id": "a:B"}, "evaluation": {"limits": declared}})
+    counter, infos = InfoTally(1, spec.evaluation_environment), [{declared[0].key: values}]
+    counter.add(infos)
+    return dict(counter.finish(infos, [0])[0])
+
+
 def peaks(*values):
-    return [{} if each is None else {"min(peak)": 0.0, "max(peak)": each} for each in values]
+    return [{} if each is None else tally(PEAK, each) for each in values]
 
 
 @pytest.mark.parametrize(
@@ -112,7 +121,8 @@ def test_it_seldom_errs_and_finds_a_difference(noise):
         ((0.9, 0.984), (0.5, 0.5), 1, "breaks limits", True),
         ((0.9, 0.984), (0.5, 0.5), 0, "breaks limits", True),
         ((0.9, 0.984), (0.5, 0.5), -1, "worse", True),
-        ((0.9, 0.984), (0.96, 0.5), 1, "better", False),
+        ((0.9, 0.984), (0.99, 0.5), 1, "better", False),
+        ((0.9, 0.984), (0.96, 0.5), 1, "breaks limits", True),
         ((0.9, None), (0.5, 0.5), 1, "incomplete", False),
         ((0.9, 0.984), (0.5, None), 1, "incomplete", False),
         ((None, None), (None, None), 1, "incomplete", False),
@@ -129,8 +139,8 @@ def test_limits_overrule_the_returns(own, other, difference, verdict, is_broken)
 
 def test_the_worst_value_is_the_one_nearest_to_a_bound_or_furthest_beyond():
     def measure(*ranges):
-        infos = [{"min(volts)": low, "max(volts)": high} for low, high in ranges]
-        [row] = measure_limits([Limit(key="volts", atLeast=0.9, atMost=1.1)], infos)
+        declared = [Limit(key="volts", atLeast=0.9, atMost=1.1)]
+        [row] = measure_limits(declared, [tally(declared, each) for each in ranges])
         return row["model"]["worst"], row["model"]["broken"]
 
     assert measure((0.95, 1.0), (0.99, 1.08)) == (1.08, 0)

@@ -55,6 +55,8 @@ VERSION: Final = 8
 FORMAT: Final = f"gala-model/{VERSION}"
 FALLBACK: Final = "fallback"
 """The key of a record for the reason why the model is its controller itself. The tensors are still the correction's."""
+JUDGEMENT: Final = "judgement"
+"""That for a final correction's verdict and limits, with the keys of a card. Up to 0.9.0, only the card has them."""
 NEWEST_FORMAT: Final = "gala-model/9"
 """For such a model and for one of GALA-MB, which a reader of `FORMAT` must refuse."""
 MAX_SHOWN_BOUNDS: Final = 6

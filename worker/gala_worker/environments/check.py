@@ -115,7 +115,7 @@ def _play_controller(spec: RunSpec) -> tuple[str | None, list[str]]:
     """Return the error and the notices of a short play of the controller."""
     logging.disable(logging.WARNING)  # the environment's check logs the same warnings
     trial = Trial()
-    RunningController.listener = trial.listen
+    RunningController.listener, RunningController.on_reset = trial.listen, trial.on_reset
     try:
         with Channel() as channel:
             check_environment(spec.evaluation_environment, spec.seed, trial.play, is_played=True)
@@ -136,7 +136,7 @@ def _check_in_new_interpreter(spec: RunSpec) -> None:
 
 
 def _play_briefly(environment: Environment, simulators: Simulators, step: Callable[[], Transition], seed: int) -> None:
-    find_limited_keys(environment.limited_keys, simulators, step)
+    find_limited_keys(environment.watch.keys, simulators, step)
     deadline = time.monotonic() + STEPPING_SECONDS
     for _ in range(STEPS):
         step()
@@ -172,8 +172,9 @@ def check_environment(
         nonlocal has_stepped
         if is_played and isinstance(simulators, VectorSimulators):
             transition = simulators.step(None, np.ones(simulators.num_simulators, np.bool_))
-        else:
-            transition = simulators.step(sample_actions(simulators, rng))
+        else:  # a random correction could wreck the plant
+            actions = sample_actions(simulators, rng)
+            transition = simulators.step(0 * actions if environment.corrected else actions)
         has_stepped = True
         return transition
 

@@ -15,8 +15,9 @@ from typing import Any, ClassVar, Final
 import numpy as np
 import numpy.typing as npt
 
-from gala.formats.limits import is_extreme, name_extremes
+from gala.formats.limits import CONTROLLER_FAILED, is_extreme, name_breaches, name_extremes
 from gala.spec import Environment
+from gala.spec.environment import Watch
 from gala_worker.environments.base import Flags
 from gala_worker.environments.spaces.tensors import to_host
 
@@ -25,6 +26,10 @@ SUCCESS_KEYS: Final = (SUCCESS_KEY, "success")
 """The keys that give `Episode.success`. The second, which ManiSkill uses, counts only if it is 0 or 1."""
 NUMBERS_KEY: Final = "episode_numbers"
 """The key under which GALA's wrappers pass the `Numbers` of an episode on, in the info of its last step."""
+PEAKS_KEY: Final = "peaks"
+"""Likewise for `InfoTally.peaks`, in the info of every step."""
+FLOAT32_ROUNDING: Final = 2**-24
+"""A value that is clipped to its bound in float32 may exceed it by this fraction."""
 MAX_NUMBERS: Final = 64
 """The number of values that one episode keeps. They are part of every record in metrics.jsonl."""
 
@@ -49,13 +54,19 @@ class InfoTally:
         self._last_keys = (*SUCCESS_KEYS, *(environment.info_keys or () if environment else ()))
         self._sum_keys = environment.info_sums or () if environment else ()
         self._mean_keys = environment.info_means or () if environment else ()
-        self._limited_keys = environment.limited_keys if environment else ()
+        self._watch = environment.watch if environment else Watch()
+        self._limited_keys = self._watch.keys
+        self._own_keys = (CONTROLLER_FAILED,) * self._watch.explores
+        self.peaks: npt.NDArray[np.float32] | None = None
+        """[B, bounds], those of the last step if the learner gets them; NaN where `info` had no finite number."""
         self.accumulates = bool(self._sum_keys or self._mean_keys or self._limited_keys)
         """Whether `add` must be called at every step."""
         self._totals: dict[tuple[str, bool], npt.NDArray[np.float64]] = {}
         """By name and whether the mean is wanted, the sums and counts [2, B]."""
         self._extremes = {key: np.full((2, num), np.nan) for key in self._limited_keys}
         """By key, the highest of the negated values and of the values [2, B]."""
+        self._breaches = {key: np.zeros((2, num)) for key in self._limited_keys}
+        """By key, the steps beyond a bound and the sum of their distances [2, B]."""
 
     def select(self, infos: Any) -> Any:
         """Return the entries of one step's `infos` that the other methods may read."""
@@ -71,6 +82,8 @@ class InfoTally:
         self._totals.clear()
         for extremes in self._extremes.values():
             extremes.fill(np.nan)
+        for breaches in self._breaches.values():
+            breaches.fill(0.0)
 
     def add(self, infos: Any, *, valid: Flags | None = None, restarted: Flags | None = None) -> None:
         """Add a step of the simulators `valid`, or of all. Those that it `restarted` are read from `final_info`."""
@@ -86,6 +99,13 @@ class InfoTally:
             InfoTally.listener(infos, extremes)
         for key, values in extremes.items():
             np.fmax(self._extremes[key], values, out=self._extremes[key], where=True if valid is None else valid)
+        peaks = [extremes[bound.key][int(bound.sign > 0)] for bound in self._watch.bounds]
+        for bound, peak in zip(self._watch.bounds, peaks, strict=True):
+            if (is_beyond := peak - bound.most > FLOAT32_ROUNDING * abs(peak)).any():
+                is_beyond = is_beyond if valid is None else is_beyond & valid
+                self._breaches[bound.key] += is_beyond, np.where(is_beyond, peak - bound.most, 0.0)
+        if self._watch.gives_peaks:
+            self.peaks = np.nan_to_num(np.stack(peaks, 1).astype(np.float32), False, np.nan, np.nan, np.nan)
 
     def read_step(self, infos: Any, restarted: Flags | None = None) -> Columns:
         """Return one step's extremes of each limited key, and its number for each other key that the spec names."""
@@ -101,8 +121,10 @@ class InfoTally:
         columns: Columns = {}
         for key, extremes in self._extremes.items():
             columns |= zip(name_extremes(key), extremes[:, rows] * [[-1], [1]], strict=True)
-            extremes[:, rows] = np.nan
-        columns |= {name: values[rows] for name, values in self._read(infos, self._last_keys, restarted).items()}
+            columns |= zip(name_breaches(key), self._breaches[key][:, rows], strict=True)
+            extremes[:, rows], self._breaches[key][:, rows] = np.nan, 0.0
+        last = self._read(infos, (*self._own_keys, *self._last_keys), restarted)
+        columns |= {name: values[rows] for name, values in last.items()}
         for (name, is_mean), totals in self._totals.items():
             sums, counts = totals[:, rows]
             values = np.where(counts > 0, sums / np.maximum(counts, 1) if is_mean else sums, np.nan)
@@ -115,7 +137,7 @@ class InfoTally:
                 (name, value)
                 for name, value in zip(columns, row, strict=True)
                 if math.isfinite(value) or (math.isinf(value) and is_extreme(name))
-            )[: MAX_NUMBERS + 2 * len(self._extremes)]
+            )[: MAX_NUMBERS + 4 * len(self._extremes) + len(self._own_keys)]
             for row in np.stack(list(columns.values()), 1).tolist()
         ]
 

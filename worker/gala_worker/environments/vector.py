@@ -38,7 +38,7 @@ from gala_worker.environments.creation.registry import (
 )
 from gala_worker.environments.creation.serial import SerialVectorEnv
 from gala_worker.environments.creation.single import suppress_close_errors
-from gala_worker.environments.infos import NUMBERS_KEY, SUCCESS_KEYS
+from gala_worker.environments.infos import NUMBERS_KEY, PEAKS_KEY, SUCCESS_KEYS
 from gala_worker.environments.spaces.actions import count_mask_flags
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.masks import MASK_KEY, Masks
@@ -212,7 +212,8 @@ class VectorSimulators:
                 self._journal(row, FinishedStep(*result, True, ended.pop(row // self.num_agents, None)))
         first = self._step_once(actions).observations
         flags = terminated, truncated, step.valid, self._all
-        return Transition(first, step.rewards, *flags, True, final, last_observations=step.last_observations)
+        kept: dict[str, Any] = {"last_observations": step.last_observations, "peaks": step.peaks}
+        return Transition(first, step.rewards, *flags, True, final, **kept)
 
     def _step_once(self, actions: Any) -> Transition:
         results = self._require_env().step(actions)
@@ -225,6 +226,8 @@ class VectorSimulators:
         if self._last_adapter is not None and len(rows := np.flatnonzero(step.terminated | step.truncated)):
             last = results[-1].get(LAST_KEY) if self._resets_at_once else _select_rows(results[0], rows)
             step.last_observations = {} if last is None else self._last_adapter.convert_last(to_host(last), rows)
+        if PEAKS_KEY in results[-1]:
+            step.peaks = results[-1][PEAKS_KEY].reshape(self.num_simulators, -1)
         return step
 
     def list_layers(self, instances: int | None = None) -> list[Any]:

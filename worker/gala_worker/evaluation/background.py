@@ -93,7 +93,7 @@ class BackgroundEvaluator:
         self._device = device
         self._has_succeeded = False
         self._process: EvaluationProcess | None = None
-        if choose_evaluation(spec, spec.evaluation.episodes, Traits.guess(spec)).needs_child:
+        if choose_evaluation(spec, spec.evaluation.usual_episodes, Traits.guess(spec)).needs_child:
             self._process = EvaluationProcess(
                 spec, threads=torch.get_num_threads(), device=device, directory=directory, is_periodic=True
             )
@@ -183,7 +183,7 @@ class BackgroundEvaluator:
     def _evaluate(self, vector: Tensor, global_steps: int) -> None:
         if self._process is None:
             if self._evaluator is None:
-                self._evaluator = make_evaluator(self._spec, self._spec.evaluation.episodes, device=self._device)
+                self._evaluator = make_evaluator(self._spec, self._spec.evaluation.usual_episodes, device=self._device)
             self._check_schema(self._evaluator.schema)
             self._evaluator.load_vector(vector)
             evaluate = self._evaluator.evaluate

@@ -14,7 +14,7 @@ import math
 import os
 import secrets
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -23,8 +23,9 @@ from rich.table import Table
 
 from gala import names, scores
 from gala.errors import MAX_SHOWN_VALUE, CheckpointError, RunError, UsageError, translate_read_errors
-from gala.formats import simulator_restarts, worker_status
+from gala.formats import comparison, simulator_restarts, worker_status
 from gala.run_folder.summaries import describe_judgement, format_evaluation
+from gala.spec.evaluation import FINAL_EPISODES
 from gala.support import safe_json
 from gala_worker.evaluation.results.progress import throttle
 from gala_worker.evaluation.settings import apply_settings
@@ -89,7 +90,6 @@ def _evaluate(options: argparse.Namespace) -> None:
         from gala_worker.evaluation.scheduling.choice import takes_simulator_seed
         from gala_worker.evaluation.scheduling.scheduler import EvaluationContext
         from gala_worker.evaluation.scheduling.slots import derive_seed
-        from gala_worker.observability.correction_record import list_warnings
     if options.video is not None:
         video.check_path(options.video)
         options.video = options.video.absolute()  # an environment may change the working directory
@@ -98,7 +98,10 @@ def _evaluate(options: argparse.Namespace) -> None:
     plan = _apply_options(stored := loading.open_plan(run_dir), options)
     loading.enter_code_folder()
     spec, final_seed = plan.spec, loading.evaluation_seed(plan)
-    episodes, seed = options.episodes or spec.evaluation.episodes, options.seed
+    card = safe_json.json_file(run_dir / names.FINAL_DIRECTORY / names.CARD_FILE)
+    played = safe_json.count(card, "evaluation", "greedy", "episodes") if mode == "greedy" else None
+    usual = max((each for each in FINAL_EPISODES if each <= (played or 0)), default=spec.evaluation.usual_episodes)
+    episodes, seed = options.episodes or spec.evaluation.episodes or usual, options.seed
     if seed is None:
         seed = final_seed if options.replay or spec.trainer else secrets.randbelow(NEW_SEEDS)
     creation_seed = None if seed == final_seed else derive_seed(seed, 0)
@@ -110,26 +113,28 @@ def _evaluate(options: argparse.Namespace) -> None:
         refusal = spec.trainer is None and check_controller(spec) and check_controller(stored.spec)
         evaluator = make_standalone_evaluator(spec, episodes, endless_steps=endless_steps, context=context)
         stack.enter_context(evaluator)
-        load = loading.load_best if options.best else functools.partial(loading.load_newest, trained=options.trained)
         try:
-            source = load(evaluator, run_dir, plan)
+            load = loading.load_best if options.best else loading.load_newest
+            source = load(evaluator, run_dir, plan, trained=options.trained)
         except CheckpointError as error:
             if spec.evaluation_environment.kwargs == stored.spec.evaluation_environment.kwargs:
                 raise
             raise UsageError(f"--set: the kwargs must give the same spaces as in the training: {error}") from error
         results = _play(evaluator, spec, mode, seed)
-        result = _check_score(results["model"], run_dir, plan)
-        judged = compare(spec, result, results.get("controller"), refusal or "") if spec.trainer is None else {}
+        result, training = _check_score(results["model"], card, plan), safe_json.mapping(card, comparison.TRAINING)
+        judged = (
+            compare(spec, result, results.get("controller"), refusal or "", training) if spec.trainer is None else {}
+        )
         printed |= {"run": plan.run_name, "environment": result.environment_id, "source": source.words, "seed": seed}
         printed |= {"settings": options.set} | result.document(by_episode=True) | judged
-        if (corrected := spec.environment.corrected) and isinstance(evaluator, Player) and evaluator.policy.guard:
-            warnings = list_warnings(source.record, corrected, "--trained", trained=options.trained or options.best)
-            printed |= {"isController": evaluator.policy.guard.blocks_all, "warnings": warnings}
-            sys.stderr.writelines(f"warning: {each}\n" for each in warnings)
+        if standing := source.standing:
+            printed |= {"isController": standing.guard.blocks_all, "warnings": standing.warnings}
+            sys.stderr.writelines(f"warning: {each}\n" for each in standing.warnings)
         if not options.json:
             _print_scores(plan.run_name, source.words, result, max(episodes, MAX_ROWS))
             repeat = [("seed", f"--seed {seed} plays these episodes again")] if spec.trainer is None else []
             lines = [*(("setting", each) for each in options.set), *repeat, *describe_judgement(judged)]
+            lines += [("model", standing.words)] if standing and not standing.guard.blocks_all else []
             sys.stdout.writelines(f"{label}: {words}\n" for label, words in lines)
         if options.video is not None:
             assert isinstance(evaluator, Player)
@@ -181,9 +186,8 @@ def _play(evaluator: Evaluator, spec: RunSpec, mode: Mode, seed: int) -> Results
             raise
 
 
-def _check_score(result: EvaluationResult, run_dir: Path, plan: RunPlan) -> EvaluationResult:
+def _check_score(result: EvaluationResult, card: Mapping[str, Any], plan: RunPlan) -> EvaluationResult:
     """Print the result's problems, and return it without the crashes that the training excuses. Raises: RunError."""
-    card = safe_json.json_file(run_dir / names.FINAL_DIRECTORY / names.CARD_FILE)
     if (safe_json.count(card, "globalSteps") or 0) >= plan.total_steps:
         result = result.excuse_crashes(safe_json.number(card, simulator_restarts.KEY, simulator_restarts.CHANCE_RATE))
     sys.stderr.writelines(f"warning: {problem}\n" for problem in result.describe_problems().values())

@@ -116,7 +116,7 @@ class Match:
 
     def _play_job(self, slot: Slot, job: Job, seed: int) -> None:
         """Play the job's missing episodes. After a failure of the model, `seed` is not the job's own."""
-        layout, first = self._layout, self._jobs[0]
+        layout, first = self._layout._replace(episodes=sum(map(len, self._request.episodes))), self._jobs[0]
         if layout.is_scene:
             self._play_scene(job, seed)
         elif layout.seeds_each:

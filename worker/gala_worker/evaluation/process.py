@@ -256,7 +256,7 @@ def _serve(
             stack.enter_context(allow_waiting(find_start_seconds(spec), on_wait))
         with _send_errors():
             context = EvaluationContext(is_periodic, on_wait, waits, earlier)
-            evaluator = make_standalone_evaluator(spec, spec.evaluation.episodes, context=context, **options)
+            evaluator = make_standalone_evaluator(spec, spec.evaluation.usual_episodes, context=context, **options)
             send_to_parent((stack.enter_context(evaluator).schema, evaluator.layout))
             while True:
                 _answer(evaluator, *receive_from_parent())

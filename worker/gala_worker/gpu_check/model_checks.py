@@ -112,7 +112,7 @@ def _differentiate_model(policy: ModelBasedActor, observations: Tensor, device: 
     outputs = torch.randn(shape, generator=torch.Generator().manual_seed(0)).tanh().to(device)
     world, actuator, rewards = policy.world, Actuator(policy), outputs[..., 0]
     true, folds = torch.ones_like(rewards, dtype=torch.bool), torch.full_like(rewards, MEMBERS)
-    drawn = segments.Segments(states[:-1], states[1:], outputs, rewards, ~true, true, true, folds)
+    drawn = segments.Segments(states[:-1], states[1:], outputs, rewards, outputs[..., :0], ~true, true, true, folds)
     fitting.follow_scales(world, drawn, actuator)
     rows = torch.arange(states.shape[1], device=device).expand(MEMBERS, -1)
     examples = fitting.make_examples(WorldPredictor(world, learns=False), drawn, actuator).select(rows)

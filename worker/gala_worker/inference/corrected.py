@@ -24,7 +24,9 @@ class CorrectedPredictor(PickledWithCode):
     """A controller for each row of a batch, and the policy that corrects them. Implements `gala.Model`."""
 
     is_controller = False
-    """Whether the run has fallen back to its controller, so that the correction is 0."""
+    """Whether the correction is always 0."""
+    handed_over: Any = False
+    """Whether the last action of `predict` is the controller's own; for a batch, an array of flags."""
 
     def __init__(self, predictor: Any, declared: Controller, env: Any, *, is_controller: bool = False) -> None:
         """`predictor` has the spaces of a `Correction`. `env` is the caller's environment, or None."""
@@ -71,7 +73,11 @@ class CorrectedPredictor(PickledWithCode):
             episode_start=episode_start,
             action_masks=action_masks,
         )
-        actions = self._correction.apply(actions, corrections)
+        blocked = np.full(len(actions), self.is_controller) | getattr(self.predictor, "blocked", False)
+        actions = self._correction.apply(actions, 0 * corrections if self.is_controller else corrections)
+        self.handed_over = bool(blocked[0]) if num is None else blocked
+        for controller, action in zip(self._controllers, actions.copy(), strict=True):
+            controller.applied = action
         state = np.zeros((len(actions), 0), np.float32) if state is None else state
         return actions[0] if num is None else actions, state
 

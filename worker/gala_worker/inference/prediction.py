@@ -93,7 +93,7 @@ class Predictor(PickledWithCode):
             previous, starts = self._convert_state(state, episode_start, len(rows))
         except (ValueError, TypeError) as error:
             raise PredictionInputError(f"predict: {error}{self._explain(observation)}") from error
-        blocked = self._find_blocked(rows)
+        blocked = self.blocked = self._find_blocked(rows)
         with torch.no_grad():
             output = self.policy(self.policy.encode(rows), previous, starts)
             if output.parameters[~blocked].isnan().any():
@@ -107,14 +107,16 @@ class Predictor(PickledWithCode):
         return actions if is_batch else select_action(actions, 0), None if next_state is None else next_state.numpy()
 
     def _find_blocked(self, rows: Any) -> npt.NDArray[np.bool_]:
-        """Return the flags [B] of the observations that get no correction, and warn of an unknown missing reading."""
+        """Return the flags [B] of the observations that get no correction, and warn of an unknown reading."""
         if (guard := self.policy.guard) is None:
             return np.zeros(len(rows), np.bool_)
         blocked = guard.find_blocked(space := self._adapter.observation_space, rows)
         if guard.seen is None and not guard.blocks_all and any(find_missing(space, rows)):
             warnings.warn(f"predict: a reading is missing; {UNRECORDED}", stacklevel=4)
         elif blocked.any() and not guard.blocks_all:
-            message = "predict: a reading is missing that never was in the training, so the action is the controller's"
+            message = (
+                "predict: a reading is missing, or far outside those of the training, so the action is the controller's"
+            )
             warnings.warn(message, stacklevel=4)
         return blocked
 
@@ -241,13 +243,12 @@ def load_predictor(
     predictor, record = _load(path, env, best=best, trained=trained, environment=environment)
     if (controller := predictor.corrected) is None:
         return predictor
-    guard = correction_record.make_guard(record, trained=trained)
+    standing = correction_record.decide(record, controller, "trained=True", trained=trained)
     if isinstance(predictor, Predictor):
-        predictor.policy.set_guard(guard)
-    model = CorrectedPredictor(predictor, controller, env, is_controller=guard.blocks_all)
-    for message in correction_record.list_warnings(record, controller, "trained=True", trained=trained):
+        predictor.policy.set_guard(standing.guard)
+    for message in standing.warnings:
         warnings.warn(f"gala.load: {message}", stacklevel=4)
-    return model
+    return CorrectedPredictor(predictor, controller, env, is_controller=standing.guard.blocks_all)
 
 
 def _load(path: Path, env: Any, *, best: bool, trained: bool, environment: Mapping[str, str]) -> _Loaded:
@@ -268,7 +269,7 @@ def _load(path: Path, env: Any, *, best: bool, trained: bool, environment: Mappi
     elif best:
         raise UsageError(f"gala.load: best=True needs a run's folder, but {path} is one model")
     model = model_file.read_model(found)
-    spec, record = _read_spec(found, model), model.record
+    spec, record = _read_spec(found, model), correction_record.add_judgement(model.record, found)
     if spec.environment.corrected and "rank" in record:  # a learner's own
         record = correction_record.complete_record(record, found.parent.parent.parent)
     # The run's folder is at most three levels up: learner-0/final/model.safetensors.
@@ -306,8 +307,7 @@ def _load_run(
     model = None if file is None else model_file.read_model(file)
     trained = None if model is None else model.description
     predictor, target = _build(plan.spec, env, environment, trained)
-    load = players.load_best if best else functools.partial(players.load_newest, trained=is_trained)
-    record = load(target, run_dir, plan).record
+    record = (players.load_best if best else players.load_newest)(target, run_dir, plan, trained=is_trained).record
     _compare_spaces(
         file or run_dir, model, target.schema.description, env, is_raw=bool(plan.spec.policy.raw_observations)
     )

@@ -10,7 +10,8 @@ Outputs: `action` in the environment's action space, the tensors of `ActionDistr
 the learner's reward units and, for a recurrent policy, `next_state`. Dict and Tuple actions have the first ones for
 each part, such as `action/gear` and `logits/gear`.
 A policy that corrects a controller also takes `controller_action`; `action` is then the corrected one, and the other
-outputs describe the correction. Where the policy's `Guard` blocks an observation, they describe a correction of 0.
+outputs describe the correction. Where the policy's `Guard` blocks an observation, they describe a correction of 0,
+and the further output `handed_over` is true.
 """
 
 from __future__ import annotations
@@ -76,7 +77,9 @@ class _Correction(NamedTuple):
     def find_blocked(self, guard: Guard, parts: Sequence[Tensor]) -> Tensor:
         """Return the guard's flags [B] for the inputs."""
         inputs = zip(self.entries.items(), parts, strict=True)
-        return guard.trace_blocked({name: x if self.is_raw else _convert_entry(it, x) for (name, it), x in inputs})
+        return guard.trace_blocked(
+            {name: x if self.is_raw else _convert_entry(it, x) for (name, it), x in inputs}, self.entries
+        )
 
     def limit(self, action: Tensor) -> Tensor:
         """Return the nearest actions [B, ...] of the space, in its dtype."""
@@ -120,6 +123,7 @@ class ExportedPolicy(nn.Module):
             *self._describe_actions(torch.zeros(1, self._actions.num_parameters)),
             *(["value"] if self._with_value else []),
             *(["next_state"] if policy.memory is not None else []),
+            *(["handed_over"] if correction is not None else []),
         ]
 
     def forward(
@@ -158,7 +162,7 @@ class ExportedPolicy(nn.Module):
             actions = {name: torch.where(rows, 0.0, each) for name, each in actions.items()}
             actions["action"] = correction.apply(uncorrected, actions["action"])
             state = policy.restart_memory(state, blocked)
-        optional = output.value if self._with_value else None, state
+        optional = output.value if self._with_value else None, state, None if correction is None else blocked
         return *actions.values(), *(each for each in optional if each is not None)
 
     def _describe_actions(self, parameters: Tensor) -> dict[str, Tensor]:

@@ -1,32 +1,41 @@
-"""What a correction was trained on: its controller, and the missing readings that it has seen.
+"""What a correction was trained on, and whether it may act.
 
-Every rank writes it into its metrics as `correction` events, which outlast a restart, a resume and the rank itself.
+It was trained on a controller, and on readings within some ranges, of which some may have been missing.
+Every rank writes that into its metrics as `correction` events, which outlast a restart, a resume and the rank itself.
 A run's model has their union in its record, under the same key.
 """
 
 from __future__ import annotations
 
+import json
 import math
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 
 from gala import names
-from gala.formats import model_card
+from gala.formats import comparison, limits, model_card
 from gala.plan import RunPlan
 from gala.spec import Controller
-from gala.support.safe_json import array, count, json_object, mapping, number, text
-from gala_worker.checkpointing.model_file import FALLBACK
+from gala.support.safe_json import array, count, items, json_object, mapping, number, text
+from gala_worker.checkpointing.model_file import FALLBACK, JUDGEMENT
 from gala_worker.checkpointing.state import Counters
 from gala_worker.model.flat import ModelDescription
-from gala_worker.model.guard import Guard, find_missing
+from gala_worker.model.guard import Guard, find_missing, find_ranges
 from gala_worker.observability.metrics import CORRECTION_EVENT, MetricsWriter, read_records
 from gala_worker.system.user_code.controller_hashes import describe_change, identify_controller
 
 KEY: Final = CORRECTION_EVENT
-CONTROLLER, MISSING = "controller", "missingReadings"
+CONTROLLER, MISSING, RANGES = "controller", "missingReadings", "ranges"
+RANGE_GROWTH: Final = 0.1
+"""A range is written again once a reading lies this share of it outside."""
+_OF_VERDICT: Final = (
+    *("id", "verdict", "difference", "differenceLow", "differenceHigh", "pairedEpisodes", comparison.GAIN),
+    *(comparison.ERROR, comparison.BROKEN_LIMITS, comparison.DIFFERENT_STARTS, comparison.DISASTERS),
+)
 _Seen = dict[str, dict[str, list[int]]]
 
 
@@ -37,6 +46,8 @@ def begin_record(
     if (controller := plan.spec.environment.corrected) is None:
         return None
     seen: dict[str, dict[str, Any]] = {each["key"]: {} for each in description.observations or ()}
+    ranges: dict[str, Any] = {}
+    written: dict[str, Any] = {}
 
     def write(details: Mapping[str, Any]) -> None:
         metrics.event(KEY, uid=plan.run_uid, globalSteps=counters.global_steps, **details)
@@ -46,16 +57,22 @@ def begin_record(
             if name in seen and (new := flags.any(0) > seen[name].get(kind, False)).any():
                 seen[name][kind] = new | seen[name].get(kind, False)
                 write({MISSING: {name: {kind: np.flatnonzero(new)}}})
+        for name, found in find_ranges(space, rows):
+            known = ranges[name] = np.fmax(found, ranges.get(name, found))
+            before = written.get(name, np.nan)
+            if name in seen and (np.isfinite(known) > (known - before <= RANGE_GROWTH * known.sum(0))).any():
+                written[name] = known
+                write({RANGES: {name: [[*map(number, side)] for side in (known * [[-1], [1]]).tolist()]}})
 
     write({CONTROLLER: identify_controller(controller), MISSING: {name: {} for name in seen}})
     return watch
 
 
 def inherit_record(plan: RunPlan, pretrained: Path, metrics: MetricsWriter) -> None:
-    """Record the missing readings of the model that a run starts from."""
+    """Record the readings of the model that a run starts from."""
     record = json_object((model_card.read_metadata(pretrained) or {}).get("record", ""))
-    if seen := mapping(record, KEY, MISSING):
-        metrics.event(KEY, uid=plan.run_uid, globalSteps=0, **{MISSING: seen})
+    if seen := {key: found for key in (MISSING, RANGES) if (found := mapping(record, KEY, key))}:
+        metrics.event(KEY, uid=plan.run_uid, globalSteps=0, **seen)
 
 
 def complete_record(record: Mapping[str, Any], run_dir: Path, apart: Collection[int] = ()) -> dict[str, Any]:
@@ -73,10 +90,12 @@ def complete_record(record: Mapping[str, Any], run_dir: Path, apart: Collection[
             elif present == uid and event.get("event") == "started":  # up to 0.8.0, it follows no record
                 is_whole, has_begun = is_whole and has_begun, False
     seen: _Seen = {}
-    found: dict[str, Any] = {MISSING: seen} if is_whole else {}
+    ranges: dict[str, Any] = {}
+    found: dict[str, Any] = {MISSING: seen, RANGES: ranges} if is_whole else {}
     for event in sorted(events, key=lambda each: number(each, "time") or 0):
         if (count(event, "globalSteps") or 0) <= steps and event.get("rank") not in apart:
             _merge(seen, mapping(event, MISSING))
+            _widen(ranges, mapping(event, RANGES))
             found |= {CONTROLLER: event[CONTROLLER]} if CONTROLLER in event else {}
     return {**record, KEY: found} if events else dict(record)
 
@@ -90,17 +109,68 @@ def _merge(seen: _Seen, more: Mapping[str, Any]) -> _Seen:
     return seen
 
 
-def make_guard(record: Mapping[str, Any], *, trained: bool = False) -> Guard:
-    """Return the guard of a correction with this record. `trained`: the correction acts even after a fallback."""
-    seen = _merge({}, mapping(record, KEY, MISSING)) or None
-    return Guard(seen, blocks_all=bool(text(record, FALLBACK)) and not trained)
+def _widen(ranges: dict[str, Any], more: Mapping[str, Any]) -> dict[str, Any]:
+    """Add the lows and highs of some entries. None stands for a position without a reading."""
+    for name, sides in more.items():
+        with suppress(TypeError, ValueError):  # a damaged record
+            low, high = np.array([sides, ranges.get(name, sides)], np.float64).swapaxes(0, 1)
+            ranges[name] = [[*map(number, each.tolist())] for each in (np.fmin(*low), np.fmax(*high))]
+    return ranges
 
 
-def list_warnings(record: Mapping[str, Any], controller: Controller, option: str, *, trained: bool) -> list[str]:
-    """Return what a user of the model must know. `option` is the way to ask for the trained correction."""
-    found = [describe_change(mapping(record, KEY, CONTROLLER), controller)]
-    if (reason := text(record, FALLBACK)) and not trained:
-        found.append(f"this model is the controller itself, and {option} gives the trained correction ({reason})")
-    elif "evaluation" in record and not trained:
-        found.append("the best intermediate correction has no verdict, and may be worse than the controller")
-    return [*filter(None, found)]
+def make_guard(record: Mapping[str, Any], *, blocks_all: bool = False) -> Guard:
+    """Return the guard of a correction with this record."""
+    return Guard(
+        _merge({}, mapping(record, KEY, MISSING)) or None, blocks_all, _widen({}, mapping(record, KEY, RANGES))
+    )
+
+
+def describe_edit(record: Mapping[str, Any], controller: Controller) -> str:
+    """Return a sentence if the controller is not the one in a model's record; else ""."""
+    return describe_change(mapping(record, KEY, CONTROLLER), controller)
+
+
+def select_judgement(card: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a card's verdict and limits, without the figures of single episodes."""
+    found = {key: each for key, each in mapping(card, comparison.KEY).items() if key in _OF_VERDICT}
+    return {comparison.KEY: found, limits.KEY: [*items(card, limits.KEY)]} if found else {}
+
+
+def add_judgement(record: Mapping[str, Any], path: Path) -> dict[str, Any]:
+    """Return the record of a model file with `JUDGEMENT`, which an earlier release's takes from its card."""
+    return {JUDGEMENT: select_judgement(model_card.read_card_of(path) or {}), **record}
+
+
+class Standing(NamedTuple):
+    """Which model a user gets."""
+
+    guard: Guard
+    words: str
+    """One sentence that says so."""
+    warnings: list[str]
+    """That sentence, unless the correction acts and has earned it or was asked for."""
+
+
+def decide(record: Mapping[str, Any], controller: Controller, option: str, *, trained: bool) -> Standing:
+    """Let a correction act only after the verdict `better` with this controller, or if the user's `option` asks."""
+    found, edit = mapping(record, JUDGEMENT, comparison.KEY), describe_edit(record, controller)
+    if trained:
+        words = "this model is the controller with the trained correction, whatever its verdict"
+        return Standing(make_guard(record), words, [edit] if edit else [])
+    obstacle = edit or text(record, FALLBACK) or ("" if found else "it has no verdict")
+    if not obstacle and comparison.get_verdict(found) == comparison.BETTER:
+        words = f"this model is the controller with the trained correction, which is {comparison.describe(found)}"
+        return Standing(make_guard(record), words, [])
+    reason = obstacle or comparison.describe(found)
+    words = f"this model is the controller itself, and {option} gives the trained correction ({reason})"
+    return Standing(make_guard(record, blocks_all=True), words, [words])
+
+
+def describe_for_export(record: Mapping[str, Any], standing: Standing) -> dict[str, str]:
+    """Return the metadata of a correction's ONNX file."""
+    return {
+        "delivered": standing.words,
+        "verdict": json.dumps(mapping(record, JUDGEMENT, comparison.KEY)),
+        "limits": json.dumps(items(record, JUDGEMENT, limits.KEY)),
+        "controller": json.dumps(mapping(record, KEY, CONTROLLER)),
+    }

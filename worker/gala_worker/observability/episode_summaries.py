@@ -59,7 +59,7 @@ def summarise_info(episodes: Iterable[Episode], interrupted: int = 0) -> dict[st
         if episode.success is not None:
             successes.append(episode.success)
         for key, value in episode.info.items():
-            if not limits.is_extreme(key):  # their mean would hide a broken limit
+            if not limits.is_own(key):  # their mean would hide a broken limit
                 values[key].append(value)
     summary: dict[str, Any] = {}
     if successes:

@@ -23,6 +23,7 @@ from gala_worker.environments.creation import connections
 from gala_worker.observability import servers
 from gala_worker.observability.health import HUNG_SECONDS, LearnerHeartbeat, StallWatch, exit_on_hang
 from gala_worker.observability.metrics import MetricsWriter
+from gala_worker.observability.mishaps import Mishaps
 from gala_worker.observability.server import StatusServer
 from gala_worker.observability.telemetry import Telemetry
 from gala_worker.system.config import WorkerConfig
@@ -58,7 +59,8 @@ class Monitor:
             num_acting=plan.num_acting,
             num_simulators=plan.spec.environment.simulators if plan.spec.trainer is None else 1,
         )
-        self.telemetry.tally = RestartTally.read(read_last_train_record(config.learner_dir / names.METRICS_FILE))
+        last = read_last_train_record(config.learner_dir / names.METRICS_FILE)
+        self.telemetry.tally, self.telemetry.mishaps = RestartTally.read(last), Mishaps(plan.spec, last)
         self.new_code = ""
         """The hash of the user's code, until it is recorded."""
         self._servers: set[str] = set()

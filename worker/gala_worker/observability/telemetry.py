@@ -27,6 +27,7 @@ from gala_worker.environments import Episode
 from gala_worker.model.flat import Schema
 from gala_worker.observability.episode_summaries import RECORD_KEY, summarise_info
 from gala_worker.observability.episode_window import EpisodeWindow
+from gala_worker.observability.mishaps import Mishaps
 from gala_worker.system import time_shares
 from gala_worker.system.hardware.device import current_selection
 from gala_worker.system.hardware.gpu_utilization import GpuUtilization
@@ -124,6 +125,7 @@ class Telemetry:
         self.simulator_restarts, self.last_simulator_failure = 0, ""
         """The number of simulator restarts since this process started, and the cause of the last."""
         self.tally = RestartTally()
+        self.mishaps: Mishaps | None = None
         self._cut_after: deque[int] = deque(maxlen=100 * EPISODES_IN_MEAN)
         """For each of the last episodes that were cut off, the number of those that had ended."""
         self.notices: tuple[Notice, ...] = ()
@@ -138,6 +140,8 @@ class Telemetry:
         counters.episodes += len(episodes)
         if episodes:
             self.tally = self.tally._replace(ended_episodes=self.tally.ended_episodes + len(episodes))
+        if self.mishaps is not None:
+            self.mishaps.add(episodes, counters.global_steps / self.total_steps)
         self.window.extend(episodes, counters.returns)
         self._ended_at.extend([counters.global_steps] * len(episodes))
 
@@ -264,6 +268,7 @@ class Telemetry:
             "meanEpisodeSteps": _mean([episode.steps for episode in self.window.episodes if episode.steps > 0]),
             **self._summarise_info(),
             **self.tally.to_json(),
+            **(self.mishaps.to_json() if self.mishaps else {}),
             "updateNorm": self._update_norm,
             "parameterNorm": float(parameters.norm()),
             "cpuSeconds": time.process_time(),

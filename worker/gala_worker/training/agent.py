@@ -79,7 +79,7 @@ def _make_training_simulators(
     spec: RunSpec, me: LearnerPlan, threads: int, watch: SimulatorWatch | None, device: torch.device
 ) -> Simulators:
     """Create a rank's simulators. Those of PPO and SAC reset within the step, so that every row is a real step."""
-    environment, num = spec.environment, spec.environment.simulators
+    environment, num = spec.training_environment, spec.environment.simulators
     seed, first_index, raw = training_seed(me, num), training_index(num, me.rank), spec.policy.needs_raw_rows
     options: dict[str, Any] = {"seed": seed, "first_index": first_index, "raw": raw}
     traits = ALGORITHMS[spec.algorithm]

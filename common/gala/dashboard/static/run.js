@@ -77,6 +77,7 @@ function showJudgement(verdict) {
     showVerdict(verdict),
     verdict.reason && html("p", null, `${sentence(verdict.reason)}.`),
     verdict.fallback && html("p", { class: "fallback" }, verdict.fallback),
+    verdict.price.map((line) => html("p", null, line)),
     verdict.limits.length > 0 && html("div", { class: "stacked" }, table(columns, html("tbody", null, verdict.limits.map(showLimit)))),
   );
 }

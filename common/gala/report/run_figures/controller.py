@@ -11,7 +11,7 @@ from gala.report.facts import get_comparison, get_final_evaluation
 from gala.report.read import Record, Run, get_number
 from gala.report.render.canvas import DOTTED, MUTED, Canvas, Plot, get_colour, get_swatch_class
 from gala.report.render.formats import format_count, format_percent, format_score
-from gala.report.render.markup import render_figure, render_table
+from gala.report.render.markup import render_figure, render_note, render_table
 from gala.report.verdict import Verdict
 from gala.support.safe_json import array, mapping, number, text
 
@@ -28,6 +28,7 @@ def render_controller(run: Run, verdict: Verdict | None) -> str:
         content += f'<div class="limits">{render_table(("Limit", "Model", "Controller")[: len(rows[0])], rows)}</div>'
     if "meanReturn" in found:
         content += _render_figures(get_final_evaluation(run).get("greedy", {}), found)
+    content += "".join(map(render_note, verdict.price))
     if pairs := _read_pairs(found):
         drawn = render_figure(_plot_returns(pairs)) + render_figure(_plot_differences(pairs, found))
         content += f'<div class="plots">{drawn}</div>'

@@ -69,16 +69,17 @@ def test_a_wrong_model_moves_the_correction_little_because_its_error_shows(monke
     assert error < 0.5 * train()[0]
 
 
-def test_a_correction_explores_in_quiet_rounds_and_in_loud_ones():
-    with VirtualRun(make_spec(300, gain=0.0)) as run:
-        run.train()
-        algorithm, policy, noises = run.learners[0].algorithm, run.learners[0].agent._acting.policy, []
-        policy.set_noise = noises.append
-        for _ in range(20):
-            algorithm.rule._begin_round(algorithm.experience)
-    factors = np.array(noises) / policy.initial_noise
-    assert 0.27 < factors.min() < 0.5
-    assert 2 < factors.max() < 3.33
+def test_a_correction_begins_quietly_also_after_a_resume(tmp_path):
+    def read_loudness():
+        policy = run.learners[0].agent._acting.policy
+        return policy.actions._split(policy.policy_head.bias[None])[1].exp().item() / policy.initial_noise
+
+    for steps in (700, 0):
+        with VirtualRun(make_spec(5000, gain=400.0), folder=tmp_path) as run:
+            assert read_loudness() == pytest.approx(0.1, rel=0.01)
+            run.train(steps)
+            run.save()
+            assert (read_loudness() > 0.14) == bool(steps)
 
 
 @pytest.mark.parametrize("factor", [float("inf"), 1e15])

@@ -45,7 +45,7 @@ class Case:
         following, true = states + 0.1 * self.draw(*states.shape), torch.ones(shape, dtype=torch.bool)
         folds = torch.arange(COUNT).expand(shape)
         numbers = states, following, self.draw(*shape, 2).tanh(), 5 + self.draw(*shape)
-        self.segments = segments.Segments(*numbers, ~true, true, true, folds)
+        self.segments = segments.Segments(*numbers, numbers[2][..., :0], ~true, true, true, folds)
         fitting.follow_scales(self.world, self.segments, self.actuator)
 
     def draw(self, *shape):
@@ -148,7 +148,7 @@ def test_a_rollouts_return_and_its_gradient_are_those_of_the_formula(case, in_fl
 
 def test_a_comparison_has_the_gains_of_separate_rollouts(case, in_float64):
     imagined, starts, act = case.imagine(), case.make_examples(), case.policy.compute_means
-    played, gains = imagined.compare(starts, act, 1.0, 0.5)
+    played, gains, _ = imagined.compare(starts, act, 1.0, 0.5)
     whole, half, bare = (imagined.play(starts, lambda states, k=k: k * act(states)).returns for k in (1, 0.5, 0))
     assert torch.allclose(played.returns, whole)
     assert torch.allclose(gains, torch.stack((whole - bare, half - bare), 2)[:, 0] / imagined.horizon)

@@ -276,7 +276,7 @@ def measure():
 buffer, before = ReplayBuffer(10**6, 1250, 1), measure()
 for number in range(130):
     rows, flat = np.full((10, 10_000), number, np.float32), np.zeros(10, np.int32)
-    buffer.add(Steps(rows, flat, flat, flat, rows, flat, flat, flat, flat, flat))
+    buffer.add(Steps(rows, flat, flat, flat, rows, flat, flat, flat, flat, flat, rows[:, :0]))
 assert all((buffer.steps.observations[:, column] == np.arange(1300) // 10).all() for column in (0, -1))
 print((measure() - before) / (1300 * 80_000))
 """

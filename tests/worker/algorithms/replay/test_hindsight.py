@@ -330,7 +330,9 @@ def test_an_index_gives_each_later_step_of_the_episode_alike_and_never_a_replace
     rng = np.random.default_rng(seed)
 
     def make(episodes, positions):
-        return Steps(*[np.zeros(len(episodes))] * 7, np.int64(episodes), np.int32(positions), np.zeros(len(episodes)))
+        return Steps(
+            *[np.zeros(len(episodes))] * 7, np.int64(episodes), np.int32(positions), *np.zeros((2, len(episodes)))
+        )
 
     ids = rng.integers(2**62, size=8)
     shuffled = make(ids[:6].repeat(10), np.tile(np.arange(10), 6)).select(rng.permutation(60)[:50])  # with gaps

@@ -60,7 +60,7 @@ def follow_scales(world: World, segments: Segments, actuator: Actuator) -> None:
     The unit of sparse rewards is that of the few that deviate. In a smaller one they would lie far out on the `asinh`,
     and a blurred boundary between two rewarded choices would seem worse than both.
     """
-    states, following, outputs, rewards, _, _, known, _ = (each[1] for each in segments)
+    states, following, outputs, rewards, _, _, _, known, _ = (each[1] for each in segments)
     squares = ((following - states).square() * known[:, None]).sum(0) / known.sum().clamp(min=1)
     effort = actuator.apply(states, actuator.compute_change(outputs))
     deviations = rewards - (median := rewards.median())
@@ -84,7 +84,7 @@ def compress_rewards(rewards: Tensor, scales: Scales) -> Tensor:
 
 def make_examples(model: WorldPredictor, segments: Segments, actuator: Actuator) -> Examples:
     """Convert segments to the model's present units."""
-    states, following, outputs, rewards, *flags = segments
+    states, following, outputs, rewards, _, *flags = segments
     changes, scales, known = actuator.compute_change(outputs), model.scales, segments.has_following[:-1, :, None]
     efforts = model.scale_effort(actuator.apply(states, changes))
     before = (
@@ -120,7 +120,7 @@ def _compute_typical_loss(errors: Tensor) -> Tensor:
 
 def _compute_outcome_loss(model: WorldPredictor, examples: Examples, learns: Tensor) -> Tensor:
     """An expected reward's error is weighed by the prediction alone, so the minimum is at the mean, however skewed."""
-    _, outputs, typical, logits = _predict_steps(model, examples)
+    _, outputs, typical, logits = _judge_steps(model, examples)
     slopes, counts = _compare_rewards(outputs.detach(), examples.rewards), examples.exists & learns
     ends = functional.binary_cross_entropy_with_logits(logits, examples.terminated.float(), reduction="none")
     of_typical = _compute_typical_loss(((typical - examples.rewards.asinh()) * counts).unsqueeze(-1))
@@ -132,12 +132,17 @@ def _compare_rewards(outputs: Tensor, rewards: Tensor) -> Tensor:
     return ((outputs.sinh() - rewards) / outputs.cosh()).clamp(-MAX_REWARD_ERROR, MAX_REWARD_ERROR)
 
 
-def _predict_steps(model: WorldPredictor, examples: Examples) -> tuple[Tensor, ...]:
-    """Return the next states and the results of `judge` [LENGTH, E, N, ...], each from the recorded state before."""
+@torch.no_grad()
+def predict_steps(model: WorldPredictor, examples: Examples) -> tuple[Tensor, Move]:
+    """Return the results of `advance` [E, LENGTH x N, ...], each from the recorded state before."""
     inputs = examples.states, examples.efforts, examples.efforts_before, examples.changes_before
     states, efforts, *before = (each.transpose(0, 1).flatten(1, 2) for each in inputs)
-    with torch.no_grad():
-        following, move = model.advance(states, efforts, Move(*before))
+    return model.advance(states, efforts, Move(*before))
+
+
+def _judge_steps(model: WorldPredictor, examples: Examples) -> tuple[Tensor, ...]:
+    """Return those next states and the results of `judge` [LENGTH, E, N, ...]."""
+    following, move = predict_steps(model, examples)
     results = following, *model.judge(following, move)
     return tuple(torch.unflatten(each, 1, (len(examples.states), -1)).transpose(0, 1) for each in results)
 
@@ -149,7 +154,7 @@ def measure_errors(model: WorldPredictor, examples: Examples) -> Tensor:
     An error is the mean absolute one, as a share of that of an untrained model, which predicts no change and always
     the same reward. That is this model's mean, since with skewed rewards a correct mean errs more than the median.
     """
-    following, outputs, *_ = _predict_steps(model, examples)
+    following, outputs, *_ = _judge_steps(model, examples)
     size, rewards = model.scales.change_size, examples.rewards.asinh()
     of_states = [((each - examples.following) / size).abs().mean(-1) for each in (following, examples.states)]
     of_rewards = [(each - rewards).abs() for each in (outputs, outputs.mean())]

@@ -15,6 +15,7 @@ from torch.nn import functional
 
 from gala_worker.algorithms.model_based.actuator import Actuator
 from gala_worker.algorithms.model_based.fitting import Examples, compress_rewards
+from gala_worker.algorithms.model_based.limits import Allowance, Limits
 from gala_worker.model.networks.world import VALUE_GAIN, Move, World, WorldPredictor
 from gala_worker.system.hardware.backend import Number
 
@@ -45,12 +46,17 @@ class Imagined(NamedTuple):
     """See `Actuator`."""
     returns: Tensor
     """Centred and discounted, from each step on, with the value of the last state."""
+    outcomes: Tensor
+    """The arguments of `WorldPredictor.judge`, joined."""
+    lasts: Tensor
+    """The chance that the episode goes on after each step; without gradients."""
 
 
 class Imagination:
     """Plays in the model of a `World`, which gets no gradients."""
 
-    def __init__(self, world: World, actuator: Actuator, discount: float) -> None:
+    def __init__(self, world: World, actuator: Actuator, discount: float, limits: Limits | None = None) -> None:
+        self._limits = limits
         self._world, self._actuator, self._discount = world, actuator, discount
         self._span = 1 / max(1 - discount, 1 / MAX_SPAN)
         self.horizon = min(MAX_HORIZON, round(3 * self._span))
@@ -85,19 +91,38 @@ class Imagination:
             returns.append(later := torch.addcmul(reward, discount, later))
 
         states = torch.cat((starts.states[0, :, None], following[:, :-1].detach()), 1)
-        return Imagined(states, means, changes, efforts, torch.stack(returns[::-1], 1))
+        return Imagined(
+            states,
+            means,
+            changes,
+            efforts,
+            torch.stack(returns[::-1], 1),
+            torch.cat((following, *moves), -1),
+            lasts.detach(),
+        )
 
-    def compare(self, starts: Examples, act: Callable[[Tensor], Tensor], *shares: float) -> tuple[Imagined, Tensor]:
+    def compare(
+        self, starts: Examples, act: Callable[[Tensor], Tensor], *shares: float, allowance: Allowance | None = None
+    ) -> tuple[Imagined, Tensor, Tensor]:
         """Play K shares of a correction, and the bare controller, from the same states.
 
-        Returns the rollouts of the first share, and the gains [E, K, N] over the controller for each step.
+        Returns the rollouts of the first share, and a step's gains and costs [E, K, N] over the controller.
         """
         count, all_shares = starts.rewards.shape[-1], (*shares, 0.0)
         factors = torch.cat([starts.rewards.new_full((count, 1), each) for each in all_shares])
         repeated = Examples(*(torch.cat([each] * len(all_shares), 2) for each in starts))
         played = self.play(repeated, lambda states: factors * act(states))
         returns = torch.unflatten(played.returns[:, 0], 1, (-1, count)) / self.horizon
-        return Imagined(*(each[:, :, :count] for each in played)), returns[:, :-1] - returns[:, -1:].detach()
+        both = returns, self.charge(played, allowance, len(all_shares))
+        gains, costs = (each[:, :-1] - each[:, -1:].detach() for each in both)
+        return Imagined(*(each[:, :, :count] for each in played)), gains, costs
+
+    def charge(self, played: Imagined, allowance: Allowance | None, players: int = 1) -> Tensor:
+        """See `Limits.charge`."""
+        if allowance is None or self._limits is None:
+            return played.lasts.new_zeros(1, players, 1)
+        lasts = torch.cat((torch.ones_like(played.lasts[:, :1]), played.lasts[:, :-1]), 1).cumprod(1)
+        return self._limits.charge(played.outcomes, lasts, allowance, players)
 
 
 def compute_policy_loss(played: Imagined, gain: Tensor, pull: Number, freedom: Number) -> Tensor:

@@ -1,7 +1,8 @@
 """GALA-MB's `UpdateRule`.
 
-each round:          draw segments -> measure the model's units and errors -> set the pull and the noise
-each gradient step:  fit the model `FITS` times -> improve the policy on imagined rollouts -> fit the values to them
+each round:          draw segments -> measure the model's units and errors -> set the pull -> fit the limits
+each gradient step:  set the noise -> fit the model `FITS` times -> improve the policy on imagined rollouts
+                     -> fit the values to them
 
 `ModelBasedRule._learn` is the step function. It reads the round's examples, which stay in place.
 """
@@ -21,6 +22,8 @@ from gala.spec.learning import DEFAULT_MINIBATCH_STEPS, DEFAULT_MODEL_GRADIENT_S
 from gala_worker.algorithms.base import PolicySetup
 from gala_worker.algorithms.model_based import fitting, imagination, segments, trust
 from gala_worker.algorithms.model_based.actuator import Actuator
+from gala_worker.algorithms.model_based.exploration import Exploration
+from gala_worker.algorithms.model_based.limits import Allowance, Limits
 from gala_worker.algorithms.optimizers.adam import STEPS
 from gala_worker.algorithms.optimizers.averaged import AveragedAdam
 from gala_worker.algorithms.replay.experience import Experience
@@ -74,6 +77,7 @@ class _Settings(NamedTuple):
     """The share of each fitted ensemble's weights that the decay leaves."""
     pull: Number
     freedom: Number
+    allowance: Allowance | None
 
 
 class ModelBasedRule:
@@ -88,7 +92,11 @@ class ModelBasedRule:
         self._policy, self._world, self._hyper = policy, world, acting.spec.hyperparameters
         self._backend = backend = acting.backend
         self._actuator = Actuator(policy, acting.observation_space, corrected.reach if corrected else None)
-        self._imagination = imagination.Imagination(world, self._actuator, self._hyper.discount)
+        bounds = acting.spec.training_environment.watch.bounds
+        self._limits = Limits(world, bounds, backend) if bounds else None
+        self._allowance: Allowance | None = None
+        self._exploration = Exploration(bounds, acting.num_rows, policy.initial_noise if corrected else None)
+        self._imagination = imagination.Imagination(world, self._actuator, self._hyper.discount, self._limits)
         self._fits, self._model_rate = (FITS, MODEL_RATE) if corrected else (SCRATCH_FITS, SCRATCH_RATE)
         self._fit_segments = max(1, (self._hyper.minibatch_steps or DEFAULT_MINIBATCH_STEPS) // segments.LENGTH)
         of_actor = (each for name, each in policy.named_parameters() if not name.startswith(("world.", "encoders.")))
@@ -124,6 +132,9 @@ class ModelBasedRule:
 
         The norms are the model's. A policy's gradient that is not finite only costs the policy that step.
         """
+        if self._actuator.reach or self._limits:
+            self._exploration.follow(experience.buffer, experience.rng, experience.count_steps_left())
+        self._set_loudness()
         if not self._steps_left:
             self._begin_round(experience)
         ramp = min(1.0, (self._earlier_steps + ROUND_STEPS - self._steps_left) / RAMP_STEPS)
@@ -134,9 +145,15 @@ class ModelBasedRule:
             shape = (self._imagination.horizon, MEMBERS, STARTS, self._policy.actions.num_outputs)
             draws = draws._replace(noise=torch.from_numpy(self._noise * self._rng.standard_normal(shape, np.float32)))
         retained = tuple((1 - decay) ** self._fits for decay in self._decays[[0, 1, 1]].tolist())
-        settings = _Settings(*rates, retained, self._pull, self._freedom)
+        settings = _Settings(*rates, retained, self._pull, self._freedom, self._allowance)
         norms, self._fields["policyLoss"], self._fields["valueLoss"] = self._learn_step(draws, settings)
         return norms
+
+    def _set_loudness(self) -> None:
+        """An exchange mixes the noise too, so it is set at every step."""
+        if self._actuator.reach is not None:
+            self._fields["loudness"] = self._exploration.loudness
+            self._policy.set_noise(self._policy.initial_noise * self._exploration.loudness)
 
     def _learn(self, draws: _Draws, settings: _Settings) -> tuple[tuple[SupportsFloat, ...], Tensor, Tensor]:
         norms = []
@@ -153,22 +170,25 @@ class ModelBasedRule:
         starts, played = self._select(draws.starts), []
 
         def compute_loss() -> Tensor:
-            rollouts, gain = self._imagine(starts, draws.noise)
+            rollouts, gain = self._imagine(starts, draws.noise, settings.allowance)
             played.append(rollouts)
             return imagination.compute_policy_loss(rollouts, gain, settings.pull, settings.freedom)
 
         return self._actor.step(compute_loss, settings.policy_rate, self._hyper.max_gradient_norm)[0], played[0]
 
-    def _imagine(self, starts: fitting.Examples, noise: Tensor | None) -> tuple[imagination.Imagined, Tensor]:
+    def _imagine(
+        self, starts: fitting.Examples, noise: Tensor | None, allowance: Allowance | None
+    ) -> tuple[imagination.Imagined, Tensor]:
         if noise is None:
-            played, gains = self._imagination.compare(starts, self._policy.compute_means, 1.0)
-            return played, trust.count_gains(gains)[0]
+            played, *gains = self._imagination.compare(starts, self._policy.compute_means, 1.0, allowance=allowance)
+            return played, trust.count_gains(*gains)[0]
         played = self._imagination.play(starts, self._policy.compute_means, noise)
-        return played, played.returns[:, 0].mean() / self._imagination.horizon
+        cost = self._imagination.charge(played, allowance).mean()
+        return played, played.returns[:, 0].mean() / self._imagination.horizon - cost
 
-    def _compare(self, measure: Callable[..., Tensor], rows: Tensor) -> Tensor:
+    def _compare(self, measure: Callable[..., Tensor], rows: Tensor, *further: Allowance | None) -> Tensor:
         """The step function around one of `trust`'s comparisons with the controller."""
-        return measure(self._imagination, self._select(rows), self._policy.compute_means)
+        return measure(self._imagination, self._select(rows), self._policy.compute_means, *further)
 
     def _draw(self, *shape: int) -> Tensor:
         """Return indices of the round's segments, on the host."""
@@ -183,6 +203,10 @@ class ModelBasedRule:
         self._outliers.on_block(experience.sources, has_changed=self._rounds % CHECK_ROUNDS == 1, bound=None)
         drawn = segments.draw(experience, self._neighbours, ROUND_SEGMENTS, self._policy, self._hyper.reward_bounds)
         self._measure(experience, drawn)
+        if self._limits is not None and self._examples is not None:
+            self._allowance = self._limits.fit(self._examples, drawn.peaks[1:], self._rng, self._exploration.caution)
+        if self._actuator.reach is not None:
+            self._compare_with_controller(experience)
 
     @torch.no_grad()
     def _measure(self, experience: Experience, drawn: segments.Segments) -> None:
@@ -205,16 +229,15 @@ class ModelBasedRule:
         if actuator.reach is None:
             self._pull, self._noise = 0.0, trust.narrow_noise(self._policy.initial_noise, steps)
             self._freedom = min(1.0, steps / trust.FREEDOM_STEPS)
+            self._policy.set_noise(self._noise)
         else:
             self._pull = trust.compute_pull(float(held_out.max()), steps)
-            self._noise = self._policy.initial_noise * float(np.exp(self._rng.uniform(*trust.LOG_LOUDNESS)))
-            self._compare_with_controller(experience)
-        self._policy.set_noise(self._noise)
 
+    @torch.no_grad()
     def _compare_with_controller(self, experience: Experience) -> None:
         """Shrink the correction if the model prefers that, and note the gain that it predicts for an episode."""
         if self._rounds % CHECK_ROUNDS == 1:
-            share = trust.choose_share(self._rate_shares(self._draw(MEMBERS, CHECK_STARTS)).cpu())
+            share = trust.choose_share(self._rate_shares(self._draw(MEMBERS, CHECK_STARTS), self._allowance).cpu())
             self._actor.scale(self._policy.policy_head.parameters(), share)
         gain = self._predict_gain(torch.arange(MEMBERS * CHECK_STARTS).view(MEMBERS, -1))
         positions = experience.buffer.steps.positions
@@ -236,6 +259,8 @@ class ModelBasedRule:
         """Begin a new round, with the present steps."""
         self._steps_left = 0
         self._neighbours.clear()
+        self._exploration.forget()
+        self._set_loudness()
 
     def checkpoint_tensors(self) -> Mapping[str, Tensor]:
         """Return nothing: the model is among the parameters."""

@@ -31,6 +31,7 @@ class Segments(NamedTuple):
     outputs: Tensor
     """The policy's actions in [-1, 1]."""
     rewards: Tensor
+    peaks: Tensor
     terminated: Tensor
     exists: Tensor
     """False before an episode's start, and from its end or a gap on. The other tensors then repeat the first step."""
@@ -88,7 +89,7 @@ def draw(
     folds = (steps.episodes + steps.positions // FOLD_STEPS) % FOLDS
     numbers = steps.observations, steps.next_observations, steps.actions, steps.rewards.clip(*reward_bounds)
     flags = steps.terminated, exists, exists & steps.has_next & ~steps.terminated, folds
-    arrays = (each.reshape(count, -1, *each.shape[1:]) for each in (*numbers, *flags))
+    arrays = (each.reshape(count, 1 + LENGTH, *each.shape[1:]) for each in (*numbers, steps.peaks, *flags))
     tensors = [upload(each.swapaxes(0, 1).copy(), policy.device) for each in arrays]
     tensors[:2] = (policy.prepare(each.flatten(0, 1)).view(*each.shape[:2], -1) for each in tensors[:2])
     return Segments(*tensors)

@@ -11,6 +11,7 @@ from torch import Tensor
 
 from gala_worker.algorithms.model_based.fitting import MIN_ERROR, Examples
 from gala_worker.algorithms.model_based.imagination import Imagination
+from gala_worker.algorithms.model_based.limits import Allowance
 
 FIRST_PULL: Final = 20.0
 ERROR_PULL: Final = 30.0
@@ -23,9 +24,6 @@ OVERFIT: Final = 1.3
 """The ratio of the error on held-out steps to that on the others, above which the weight decay rises."""
 DECAY_RANGE: Final = (2e-5, 2e-3)
 DECAY_CHANGES: Final = (0.9, 1.15)
-LOG_LOUDNESS: Final = (-1.3, 1.2)
-"""The range of the factor on a correction's noise, drawn for each round. Quiet rounds show the model the kinks close to
-the controller. Without loud ones it cannot tell a correction's effects from those of the states that it answers."""
 LAST_NOISE: Final = 0.3
 NOISE_STEPS: Final = 4000
 FREEDOM_STEPS: Final = 2000
@@ -44,15 +42,17 @@ def compute_pull(error: float, steps: float) -> float:
     return FIRST_PULL / thousands**2 + ERROR_PULL * error**8 / thousands
 
 
-def count_gains(gains: Tensor) -> Tensor:
-    """Return what a correction's gains [E, K, N] from `Imagination.compare` count, for each share [K]."""
+def count_gains(gains: Tensor, costs: Tensor | float = 0.0) -> Tensor:
+    """Return what a correction's gains and costs [E, K, N] from `Imagination.compare` count, for each share [K]."""
     most = (2 * gains.detach()[:, 0].quantile(0.25)).clamp(min=MAX_GAIN)
-    return torch.where(gains > 0, most * torch.tanh(gains / most), gains).mean((0, 2))
+    return (torch.where(gains > 0, most * torch.tanh(gains / most), gains) - costs).mean((0, 2))
 
 
-def rate_shares(imagination: Imagination, starts: Examples, act: Callable[[Tensor], Tensor]) -> Tensor:
+def rate_shares(
+    imagination: Imagination, starts: Examples, act: Callable[[Tensor], Tensor], allowance: Allowance | None = None
+) -> Tensor:
     """Return what the gains of a correction's `SHARES` count."""
-    return count_gains(imagination.compare(starts, act, *SHARES)[1]).nan_to_num(-math.inf)
+    return count_gains(*imagination.compare(starts, act, *SHARES, allowance=allowance)[1:]).nan_to_num(-math.inf)
 
 
 def choose_share(counted: Tensor) -> float:

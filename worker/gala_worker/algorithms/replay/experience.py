@@ -58,6 +58,7 @@ class Experience:
         self._setup, self._counters, self._clips = setup, counters, clips
         self._groups = spec.environment.simulators if stepper.is_independent else 1
         """The groups of rows that step together."""
+        self.total_steps = spec.total_steps
         self._has_own_rewards = stepper.hooks.training_rewards is not None
         self.rng = np.random.default_rng(setup.me.seed + (counters.steps << 32))
         expected = math.ceil(spec.total_steps / spec.learners) + acting.num_rows
@@ -137,6 +138,10 @@ class Experience:
             recorded = self.hindsight.relabel_recorded(recorded, rng)
         order = np.concatenate([np.arange(each.size) % count for each in (steps, recorded)]).argsort(kind="stable")
         return Steps.join((steps, recorded)).select(order)
+
+    def count_steps_left(self) -> int:
+        """Return about as many steps as this learner will still make."""
+        return (self.total_steps - self._counters.global_steps) // self.store.learners
 
     def count_in_use(self) -> int:
         """Return about as many steps as all learners together have learned from."""

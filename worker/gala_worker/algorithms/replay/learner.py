@@ -78,7 +78,10 @@ class ReplayLearner(GossipAlgorithm, StepKeeper):
         spec, rule, self._counters, self._hooks = self._acting.spec, self.rule, counters, stepper.hooks
         stepper.set_independent(self.mode.stepping == "independent")
         keeps_terminal, is_pretrained = bool(self._hyper.hindsight or rule.reads_terminal), bool(spec.policy.pretrained)
-        self._reader = self.consumer = StepReader(stepper, clips=clips_rewards(spec), keeps_terminal=keeps_terminal)
+        clips, num_peaks = clips_rewards(spec), len(spec.training_environment.watch.peak_names)
+        self._reader = self.consumer = StepReader(
+            stepper, clips=clips, keeps_terminal=keeps_terminal, num_peaks=num_peaks
+        )
         self.experience = Experience(
             self.setup, self._acting, stepper, counters, task=self._task, keeps_terminal=keeps_terminal
         )
@@ -194,6 +197,7 @@ class ReplayLearner(GossipAlgorithm, StepKeeper):
 
     def set_plan(self, plan: RunPlan) -> None:
         super().set_plan(plan)
+        self.experience.total_steps = plan.spec.total_steps
         self.experience.set_learners(plan.spec.learners, self.ring.now(), plan.given_up)
 
     def note_callback(self, callback: str, changes: Literal["simulators", "rewards"]) -> None:

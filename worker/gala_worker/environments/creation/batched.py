@@ -24,7 +24,7 @@ from gala_worker.environments.creation.native import (
     stack_rows,
     warn_of_missing_final_observation,
 )
-from gala_worker.environments.infos import NUMBERS_KEY, InfoTally
+from gala_worker.environments.infos import NUMBERS_KEY, PEAKS_KEY, InfoTally
 from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker
 from gala_worker.environments.spaces.tensors import find_device, is_tensor, list_leaves, map_leaves, to_host
 from gala_worker.system.hardware.transfer import upload
@@ -107,6 +107,8 @@ class SafeVectorEnv(VectorEnv[Any, Any, Any]):
         reduced = self._read_masks(infos, last)
         self.on_step(infos, restarted)
         self._resetting = last
+        if self._tally.peaks is not None:
+            reduced[PEAKS_KEY] = self._tally.peaks
         if rows := np.flatnonzero(ended).tolist():
             reduced[NUMBERS_KEY] = dict(zip(rows, self._tally.finish(infos, rows, restarted=restarted), strict=True))
             if self.resets_at_once and (cut := truncated & ~terminated).any():

@@ -30,7 +30,7 @@ from gala_worker.environments.attributes import iter_layers
 from gala_worker.environments.base import Flags
 from gala_worker.environments.creation.conformance import ObservationChecker, conform_last, report_text_entries
 from gala_worker.environments.creation.lookup import FIELD, accepts_keyword
-from gala_worker.environments.infos import NUMBERS_KEY, InfoTally, Numbers
+from gala_worker.environments.infos import NUMBERS_KEY, PEAKS_KEY, InfoTally, Numbers
 from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker
 from gala_worker.environments.spaces.observations import abbreviate_space
 from gala_worker.environments.spaces.tensors import list_leaves, map_leaves, select_action
@@ -163,7 +163,8 @@ class GameEnv(gymnasium.Env[Any, Any]):
         self._mean_return += reward
         shown = self._observe(observations, infos, rewards, acted, left & ~truncated, truncated)
         # The guard calls the function if the episode ends, which a time limit between the two may decide.
-        return shown, reward, not acting.any(), False, {NUMBERS_KEY: lambda: self._average_numbers(of_agents)}
+        info = {NUMBERS_KEY: lambda: self._average_numbers(of_agents), PEAKS_KEY: self._tally.peaks}
+        return shown, reward, not acting.any(), False, info
 
     def render(self) -> Any:
         return self.env.render()

@@ -20,10 +20,10 @@ from gala.errors import SimulatorError, describe_exception
 from gala.spec import Environment
 from gala_worker.environments.attributes import find_owner
 from gala_worker.environments.creation.conformance import ObservationChecker, conform_last, report_text_entries
-from gala_worker.environments.creation.games import find_game, is_game
+from gala_worker.environments.creation.games import GameSpace, find_game, is_game
 from gala_worker.environments.creation.lookup import FIELD, PORT_FROM_GYM, accepts_keyword, find_wrapper
 from gala_worker.environments.creation.redraw import Redraw
-from gala_worker.environments.infos import NUMBERS_KEY, InfoTally
+from gala_worker.environments.infos import NUMBERS_KEY, PEAKS_KEY, InfoTally
 from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker
 from gala_worker.system.user_code.seeding import seed_global_rngs
 
@@ -176,7 +176,7 @@ class SafeEnvWrapper(gymnasium.Wrapper[Any, Any, Any, Any]):
         self._masks = MaskChecker(environment_id, env.action_space)
         self._reads_masks = masks and self._masks.size > 0
         self._get_mask = self._find_mask_method()
-        self._has_given_mask = False
+        self._has_given_mask, self._is_game = False, isinstance(env.observation_space, GameSpace)
         self._previous: Any = None
 
     def reset(self, **options: Any) -> tuple[Any, dict[str, Any]]:
@@ -229,12 +229,14 @@ class SafeEnvWrapper(gymnasium.Wrapper[Any, Any, Any, Any]):
             truncated = bool(self._to_number("truncated flag", False if truncated is None else truncated))
         if self._tally.accumulates:
             self._tally.add([info])
+        peaks = info.get(PEAKS_KEY) if self._is_game else self._tally.peaks
+        numbers: dict[str, Any] = {} if peaks is None else {PEAKS_KEY: peaks}
         if not (terminated or truncated):
             self._previous = self._checker.conform(observation)
-            return self._previous, reward, False, False, self._read_mask(info)
+            return self._previous, reward, False, False, self._read_mask(info) | numbers
         of_game = info.get(NUMBERS_KEY) if isinstance(info, Mapping) else None
         pairs = of_game() if callable(of_game) else self._tally.finish([info], [0])[0]
-        numbers: dict[str, Any] = {NUMBERS_KEY: pairs} if pairs else {}
+        numbers |= {NUMBERS_KEY: pairs} if pairs else {}
         if self._has_given_mask:
             numbers[MASK_KEY] = np.ones(self._masks.size, np.bool_)  # the next action is ignored
         return (

@@ -343,11 +343,17 @@ class PooledSimulators:
             step.resets_at_once = True
             if any(each.final_observations is not None for each in details):
                 step.final_observations = np.concatenate([self._find_final_observations(each) for each in ready])
-        if given := [(each, each.details[-1]) for each in ready if each.details is not None and each.details[-1]]:
+        answers = [(each, each.details) for each in ready if each.details is not None]
+        if given := [(each, details.last_observations) for each, details in answers if details.last_observations]:
             order = np.arange(self.num_simulators)[rows]
             step.last_observations = {
                 int(order.searchsorted(each.rows.start + row)): last for each, own in given for row, last in own.items()
             }
+        if measured := [(each.rows, details.peaks) for each, details in answers if details.peaks is not None]:
+            peaks = np.full((self.num_simulators, measured[0][1].shape[1]), np.nan, np.float32)
+            for own, values in measured:
+                peaks[own] = values
+            step.peaks = peaks[rows]
         return rows, step
 
     def _find_final_observations(self, member: _Member) -> Observations:

@@ -92,6 +92,7 @@ class StepDetails(NamedTuple):
     resets_at_once: bool
     final_observations: Observations | None
     last_observations: Mapping[int, Observations] | None
+    peaks: Any = None
 
 
 class LogLine(NamedTuple):
@@ -304,5 +305,7 @@ class _Server:
         self._rewards[:], self._observations[:] = step.rewards, step.observations
         self._flags[:] = step.terminated, step.truncated, step.valid, step.starts
         episodes = simulators.pop_episodes()
-        details = StepDetails(episodes, step.resets_at_once, step.final_observations, step.last_observations)
-        return details if episodes or step.last_observations else None
+        details = StepDetails(
+            episodes, step.resets_at_once, step.final_observations, step.last_observations, step.peaks
+        )
+        return details if episodes or step.last_observations or step.peaks is not None else None

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -78,6 +79,10 @@ def check_modes(greedy: EvaluationResult | None, sampled: EvaluationResult | Non
     """Return a notice if sampled actions score far above greedy ones, which all defaults play."""
     if greedy is None or sampled is None or min(len(greedy.returns), len(sampled.returns)) < MIN_COMPARED_EPISODES:
         return []
+    common = {*sampled.episode_ids}  # the greedy pass may have more
+    if len(greedy.returns) > len(sampled.returns):
+        returns = (each for each, key in zip(greedy.returns, greedy.episode_ids, strict=False) if key in common)
+        greedy = replace(greedy, returns=tuple(returns) or greedy.returns)
     gap, size = sampled.mean_return - greedy.mean_return, max(abs(sampled.mean_return), abs(greedy.mean_return))
     error = math.sqrt(sum(each.std_return**2 / len(each.returns) for each in (greedy, sampled)))
     if not gap > max(MIN_MODE_GAP * size, MIN_MODE_ERRORS * error):

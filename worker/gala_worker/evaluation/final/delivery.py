@@ -1,6 +1,6 @@
 """The writing of a run's model and its card.
 
-A correction is written as its controller itself, and takes effect only once it has passed the comparison. So whatever
+A correction is written as its controller itself, and takes effect only after the verdict `better`. So whatever
 ends the final evaluation early leaves the controller. The file has the trained tensors in either case.
 """
 
@@ -21,6 +21,7 @@ from gala.support import atomic
 from gala.support.safe_json import mapping
 from gala_worker.checkpointing import model_file
 from gala_worker.model.flat import Schema
+from gala_worker.observability.correction_record import select_judgement
 
 
 class Delivery:
@@ -56,17 +57,18 @@ class Delivery:
             self._card[comparison.KEY] = {"id": self._controller.id, **found, comparison.DELIVERED: True}
         atomic.replace(self.card_path, (json.dumps(self._card | dict(unfinished), indent=2) + "\n").encode())
 
-    def settle(self) -> None:
-        """Follow the verdict in the card, which has been written."""
+    def settle(self, obstacle: str = "") -> None:
+        """Follow the verdict in the card, which has been written. An `obstacle` makes it incomplete."""
         card = self._card
         if self._controller is None:
             return
         del card[model_card.SHA256]  # so that the card fits the file before and after it is replaced
         self.write_card()
         found = card[comparison.KEY]
-        if comparison.earns_delivery(found):
-            self._controller = None
-            del found[comparison.DELIVERED]
+        found |= {"verdict": comparison.INCOMPLETE, comparison.ERROR: obstacle} if obstacle else {}
+        self._record = {**self._record, model_file.JUDGEMENT: select_judgement(card)}
+        if comparison.get_verdict(found) == comparison.BETTER:
+            self._controller, found[comparison.DELIVERED] = None, False
         elif "best" in card and card["best"]["evaluation"]["meanReturn"] <= found.get("meanReturn", math.inf):
             del card["best"]  # the card names it only if it beats the run's model
         self._write_model(comparison.describe(found))

@@ -19,7 +19,8 @@ import numpy as np
 from gala.formats import comparison, limits
 from gala.formats.notices import Kind, Notice
 from gala.spec import Limit
-from gala.support.safe_json import count, mapping
+from gala.support.safe_json import array, count, mapping
+from gala_worker.observability import mishaps
 
 Infos = Sequence[Mapping[str, float]]
 """`Episode.info` of each episode that counts; empty for one that has crashed."""
@@ -33,8 +34,8 @@ MAX_GROUPS: Final = 500
 MAX_LISTED_PAIRS: Final = 1_000
 ROUNDING: Final = 1e-6
 """Returns that differ by less than this fraction are equal: the same actions in another precision can cause it."""
-FLOAT32_ROUNDING: Final = 2**-24
-"""A value that is clipped to its bound in float32 may exceed it by this fraction."""
+DISASTER_SPREADS: Final = 10.0
+"""A training episode is a disaster if it is this many interquartile ranges below the lower quartile."""
 
 
 def find_interval(differences: Sequence[float]) -> tuple[float, float]:
@@ -55,8 +56,36 @@ def find_interval(differences: Sequence[float]) -> tuple[float, float]:
     return float(means[rank - 1]), float(means[-rank])
 
 
+def measure_difference(pairs: Sequence[tuple[float, float]]) -> dict[str, float]:
+    """Return the mean difference of finite pairs and, if they are enough, its interval."""
+    differences = [0.0 if math.isclose(own, other, rel_tol=ROUNDING) else own - other for own, other in pairs]
+    mean = statistics.mean(differences)
+    if len(pairs) < comparison.MIN_EPISODES:
+        return {"difference": mean}
+    low, high = find_interval(differences)
+    return {"difference": mean, "differenceLow": min(low, mean), "differenceHigh": max(high, mean)}
+
+
+def count_unmet_disasters(training: Mapping[str, Any], returns: Sequence[float], gain: float) -> int:
+    """Return the training's disasters that the model's `returns` are too few to meet, if they could outweigh `gain`.
+
+    A disaster is met by an episode that falls half as far below its median. Those that are frequent enough to have
+    been met came from the exploration, or from an earlier policy.
+    """
+    if not (quartiles := array(training, mishaps.QUARTILES)):
+        return 0
+    (low, median, high), rate = quartiles, limits.find_allowed_rate(len(returns))
+    depths = (median - each for each in training[mishaps.LOWEST] if each < low - DISASTER_SPREADS * (high - low))
+    least = max(2 * (statistics.median(returns) - min(returns)), gain / rate)
+    unmet = sum(depth > least for depth in depths)
+    return unmet if unmet < min(2 * rate * training[mishaps.RANKED], mishaps.MAX_LOWEST) else 0
+
+
 def judge(
-    pairs: Sequence[tuple[float, float]], rows: Sequence[Mapping[str, Any]] = (), error: str = ""
+    pairs: Sequence[tuple[float, float]],
+    rows: Sequence[Mapping[str, Any]] = (),
+    error: str = "",
+    training: Mapping[str, Any] = {},
 ) -> dict[str, Any]:
     """Return the verdict's keys.
 
@@ -64,17 +93,18 @@ def judge(
         pairs: the model's and the controller's finite return in each episode that both have played.
         rows: those of `measure_limits`.
         error: why episodes are missing, if any are.
+        training: the card's `comparison.TRAINING`.
     """
     found: dict[str, Any] = {"verdict": comparison.UNDECIDED}
     if pairs:
-        differences = [0.0 if math.isclose(own, other, rel_tol=ROUNDING) else own - other for own, other in pairs]
-        mean = statistics.mean(differences)
-        found |= {"difference": mean, "pairedEpisodes": len(pairs)}
-        if len(pairs) >= comparison.MIN_EPISODES:
-            low, high = find_interval(differences)
-            low, high = min(low, mean), max(high, mean)
-            found |= {"differenceLow": low, "differenceHigh": high}
-            found["verdict"] = comparison.BETTER if low > 0 else comparison.WORSE if high < 0 else comparison.UNDECIDED
+        found |= measure_difference(pairs) | {"pairedEpisodes": len(pairs)}
+        if (size := abs(statistics.mean(other for _, other in pairs))) > ROUNDING * abs(found["difference"]):
+            found[comparison.GAIN] = found["difference"] / size
+        if found.get("differenceHigh", 0) < 0:
+            found["verdict"] = comparison.WORSE
+        elif (gain := found.get("differenceLow", 0)) > 0:
+            disasters = count_unmet_disasters(training, [own for own, _ in pairs], gain)
+            found |= {comparison.DISASTERS: disasters} if disasters else {"verdict": comparison.BETTER}
         found[comparison.PAIRS] = [list(pair) for pair in pairs[:MAX_LISTED_PAIRS]]
     for row, player in itertools.product(rows, (limits.MODEL, limits.CONTROLLER)):
         if not error and (unmeasured := count(row, player, "unmeasured")):
@@ -82,10 +112,22 @@ def judge(
     if error or not pairs:  # the players' counts of broken limits are then of different episodes
         reason = error or "the two have no episode in common"
         return found | {"verdict": comparison.INCOMPLETE, comparison.ERROR: reason}
-    if broken := [row["key"] for row in rows if row[limits.MODEL]["broken"] > row[limits.CONTROLLER]["broken"]]:
+    if broken := [row["key"] for row in rows if _breaks_more(row)]:
         found[comparison.BROKEN_LIMITS] = broken
         found["verdict"] = comparison.WORSE if found["verdict"] == comparison.WORSE else comparison.BREAKS_LIMITS
     return found
+
+
+def _breaks_more(row: Mapping[str, Any]) -> bool:
+    """Return whether the model breaks a limit in more episodes or steps, or further at its worst or in sum."""
+    bounds = row.get("atLeast", -math.inf), row.get("atMost", math.inf)
+    own, other = (
+        (each["broken"], each["steps"], each["excess"], max(bounds[0] - each["worst"], each["worst"] - bounds[1]))
+        for each in (row[limits.MODEL], row[limits.CONTROLLER])
+    )
+    return own[0] > 0 and any(
+        a > b and not math.isclose(a, b, rel_tol=ROUNDING) for a, b in zip(own, other, strict=True)
+    )
 
 
 def measure_limits(
@@ -110,9 +152,10 @@ def _measure(limit: Limit, infos: Infos) -> dict[str, Any]:
         for info in infos
         if lowest in info and highest in info
     ]
-    broken = sum(excess > FLOAT32_ROUNDING * abs(value) for excess, value in excesses)
+    steps, excess = ([info.get(name, 0.0) for info in infos] for name in limits.name_breaches(limit.key))
     worst = {"worst": max(excesses)[1]} if excesses else {}
-    return worst | {"broken": broken, "unmeasured": len(infos) - len(excesses), "episodes": len(infos)}
+    breaches = {"broken": sum(map(bool, steps)), "steps": math.ceil(sum(steps)), "excess": sum(excess)}
+    return worst | breaches | {"unmeasured": len(infos) - len(excesses), "episodes": len(infos)}
 
 
 def list_notices(card: Mapping[str, Any]) -> list[Notice]:
@@ -134,5 +177,6 @@ def list_notices(card: Mapping[str, Any]) -> list[Notice]:
         )
         notices.append(Notice(Kind.GENERAL, message))
     if comparison.BROKEN_LIMITS not in found and (unkept := limits.describe_unkept(card)):
-        notices.append(Notice(Kind.GENERAL, f"the final model does not keep {unkept}; {limits.REMEDY}"))
+        remedy = "the controller breaks it at least as much" if found and comparison.passes(found) else limits.REMEDY
+        notices.append(Notice(Kind.GENERAL, f"the final model does not keep {unkept}; {remedy}"))
     return notices

@@ -91,6 +91,8 @@ class ModelSource(NamedTuple):
     """The global steps that the parameters were trained for."""
     record: Mapping[str, Any] = {}
     """That of a correction; see `correction_record`."""
+    standing: correction_record.Standing | None = None
+    """Whether that correction acts."""
 
 
 def _load(evaluator: Evaluator, model: model_file.StoredModel, name: str) -> None:
@@ -102,13 +104,15 @@ def _load(evaluator: Evaluator, model: model_file.StoredModel, name: str) -> Non
 
 def _guard(evaluator: Evaluator, run_dir: Path, plan: RunPlan, source: ModelSource, *, trained: bool) -> ModelSource:
     """Give a correction its guard, and return `source` with the whole record."""
-    if plan.spec.environment.corrected is None:
+    if (controller := plan.spec.environment.corrected) is None:
         return source
     record = correction_record.complete_record(source.record, run_dir)
-    guard = correction_record.make_guard(record, trained=trained)
-    if isinstance(evaluator, Player):
-        evaluator.policy.set_guard(guard)
-    return source._replace(words=source.words + " (the controller itself)" * guard.blocks_all, record=record)
+    if not isinstance(evaluator, Player):
+        return source._replace(record=record)
+    standing = correction_record.decide(record, controller, "--trained", trained=trained)
+    evaluator.policy.set_guard(standing.guard)
+    words = source.words + " (the controller itself)" * standing.guard.blocks_all
+    return ModelSource(words, source.steps, record, standing)
 
 
 def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan, *, trained: bool = False) -> ModelSource:
@@ -138,7 +142,8 @@ def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan, *, trained: 
     is_held = plan.spec.environment.corrected is not None and not trained
     if model is not None and (is_held or of_model >= min(steps, plan.total_steps)):
         _load(evaluator, model, str(final))
-        return _guard(evaluator, run_dir, plan, ModelSource("final model", of_model, model.record), trained=trained)
+        source = ModelSource("final model", of_model, correction_record.add_judgement(model.record, final))
+        return _guard(evaluator, run_dir, plan, source, trained=trained)
     due = plan.spec.checkpoint
     if not newest:
         if path := next((path for each in directories.values() for path in checkpoint.list_checkpoints(each)), None):
@@ -162,7 +167,7 @@ def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan, *, trained: 
     evaluator.load(average_models(models, related.kept))
     steps = max(newest[rank].global_steps for rank in related.kept)
     words = f"average of {len(related.kept)} of {len(plan.stateful_ranks)} learners' checkpoints at {steps:,} steps"
-    return _guard(evaluator, run_dir, plan, ModelSource(words, steps, {"uid": plan.run_uid}), trained=True)
+    return _guard(evaluator, run_dir, plan, ModelSource(words, steps, {"uid": plan.run_uid}), trained=trained)
 
 
 def _read_record(found: checkpoint.LearnerCheckpoint, plan: RunPlan) -> dict[str, Any]:
@@ -180,7 +185,7 @@ def _read_record(found: checkpoint.LearnerCheckpoint, plan: RunPlan) -> dict[str
     }
 
 
-def load_best(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSource:
+def load_best(evaluator: Evaluator, run_dir: Path, plan: RunPlan, *, trained: bool = False) -> ModelSource:
     """Load the model with the best score in the run's periodic evaluations into `evaluator`.
 
     Raises:
@@ -196,4 +201,4 @@ def load_best(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSource
     _load(evaluator, best, "the best model")
     steps = safe_json.count(best.record.get("globalSteps")) or 0
     source = ModelSource(f"best intermediate model, at {steps:,} steps", steps, best.record)
-    return _guard(evaluator, run_dir, plan, source, trained=True)
+    return _guard(evaluator, run_dir, plan, source, trained=trained)

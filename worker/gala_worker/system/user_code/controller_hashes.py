@@ -65,7 +65,7 @@ def _hash_files(code: _Code) -> Iterator[tuple[str, str]]:
 
 
 def describe_change(trained: Mapping[str, Any], controller: Controller) -> str:
-    """Return a warning if `controller` is not that of an earlier `identify_controller`; else ""."""
+    """Return a sentence if `controller` is not that of an earlier `identify_controller`; else ""."""
     now = identify_controller(controller) if trained else {}
     # A global's numbers say more than the file that they come from.
     known = (
@@ -77,8 +77,8 @@ def describe_change(trained: Mapping[str, Any], controller: Controller) -> str:
     if not (changed := sorted({name.removeprefix(_VALUE) for name in differing})):
         return ""
     return (
-        f"the controller {now['its id']} is not the one that the correction was trained on, so the actions and the "
-        f"verdict may be wrong: {', '.join(changed[:8])} changed; restore it, or train again"
+        f"the controller {now['its id']} is not the one that the correction was trained on: "
+        f"{', '.join(changed[:8])} changed; restore it, or train again"
     )
 
 

@@ -129,7 +129,17 @@ class MinariSteps:
         has_next = np.arange(size) < len(rows) - 1
         origin = np.zeros(size, np.int32), np.full(size, episode_id), np.arange(size, dtype=np.int32)
         actions = self._scale_actions(episode.actions, size)
-        return Steps(rows[:size], actions, rewards, rewards, after, terminated, *origin, has_next)
+        return Steps(
+            rows[:size],
+            actions,
+            rewards,
+            rewards,
+            after,
+            terminated,
+            *origin,
+            has_next,
+            np.zeros((size, 0), np.float32),
+        )
 
     def _scale_actions(self, recorded: Any, size: int) -> Any:
         """Return an episode's actions [T, D] with -1 and 1 for the bounds. Those that are not finite stay so."""

@@ -88,11 +88,12 @@ class RunSteps:
         stale.report(f"{self._subject}: the run")
 
     def _read(self, path: str) -> parts.BufferPart:
+        peaks = self._acting.spec.training_environment.watch.peak_names
         if self._stored is None:
-            return parts.read_part(self._folder / path)
+            return parts.read_part(self._folder / path, peaks)
         with tempfile.TemporaryDirectory(prefix="gala-experience-") as folder:
             self._stored.download(path, Path(folder, path))
-            return parts.read_part(Path(folder, path))
+            return parts.read_part(Path(folder, path), peaks)
 
 
 def load_recorded(
@@ -128,7 +129,7 @@ def load_recorded(
                     raise UsageError("cannot be converted to Atari's preprocessed frames; give an earlier run instead")
                 sources[subject] = MinariSteps(source.minari, subject, adapter, policy, keeps_terminal=keeps_terminal)
     acting.reserve_steps(size := sum(each.size for each in sources.values()))
-    buffer = ReplayBuffer(size, size, 1)
+    buffer, num_peaks = ReplayBuffer(size, size, 1), len(spec.training_environment.watch.peak_names)
     for subject, opened in sources.items():
         with _explain_errors(subject, has_trained):
             before, read = buffer.added, 0
@@ -137,7 +138,8 @@ def load_recorded(
                 if not read and spec.hyperparameters.drop_stale_steps is not False:  # after the check of the spaces
                     _check_environment(opened.compare(spec.environment))
                 rewards = np.clip(steps.environment_rewards, -1.0, 1.0) if clips else steps.environment_rewards
-                buffer.add(drop_non_finite(steps._replace(rewards=rewards), policy)[0])
+                peaks = steps.peaks if steps.peaks.size else np.full((steps.size, num_peaks), np.nan, np.float32)
+                buffer.add(drop_non_finite(steps._replace(rewards=rewards, peaks=peaks), policy)[0])
                 read += steps.size
             if not (kept := buffer.added - before):
                 raise UsageError("has no usable steps; remove it")

@@ -44,11 +44,12 @@ class StepReader:
 
     pending_steps = 0
 
-    def __init__(self, stepper: Stepper, *, clips: bool, keeps_terminal: bool) -> None:
+    def __init__(self, stepper: Stepper, *, clips: bool, keeps_terminal: bool, num_peaks: int = 0) -> None:
         """A terminal observation may hold anything, so it counts as missing unless the run `keeps_terminal` ones."""
         self.stepper, self._clips, self._keeps_terminal = stepper, clips, keeps_terminal
         stepper.actor.downloads_choices = True
         self._episodes = EpisodeCounter(size := len(stepper.columns))
+        self._no_peaks = np.full((size, num_peaks), np.nan, np.float32)
         self._before, self._starts = to_host(stepper.first_observations).copy(), np.ones(size, np.bool_)
         """[B, ...], the inputs of the steps that are under way."""
         self._chosen: list[npt.NDArray[Any]] = []
@@ -148,7 +149,8 @@ class StepReader:
                 after[index], has_next[index] = observation, True
         actions, rewards = self._chosen[0][columns], step.rewards[valid].astype(np.float32)
         origin = columns.astype(np.int32), *self._episodes.count(self._starts, columns)
-        steps = Steps(before, actions, rewards, rewards, after, terminated, *origin, has_next)
+        peaks = (self._no_peaks if step.peaks is None else step.peaks)[valid]
+        steps = Steps(before, actions, rewards, rewards, after, terminated, *origin, has_next, peaks)
         return steps, terminated | step.truncated[valid], last
 
     def _change_rewards(self, steps: Steps, ended: Flags, last: Mapping[int, Any]) -> Steps:

@@ -4,7 +4,8 @@
 
     format      `FORMAT`
     record      JSON, the fields of `PartRecord`
-    checksum    CRC-32 of the record, and of the arrays in the order of `Steps`
+    checksum    CRC-32 of the record, and of the arrays in the order of `Steps`, without `peaks`
+    peaks       optional: JSON, the names of the columns of that array and its CRC-32
 
 `migrate` brings a part of an earlier format up to date.
 """
@@ -13,7 +14,7 @@ from __future__ import annotations
 
 import json
 import zlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -59,10 +60,11 @@ class BufferPart(NamedTuple):
     record: PartRecord
 
 
-def write_part(path: Path, part: BufferPart) -> None:
-    """Write a part atomically. Raises: CheckpointError."""
+def write_part(path: Path, part: BufferPart, peaks: Sequence[str] = ()) -> None:
+    """Write a part atomically, with the names of its peaks. Raises: CheckpointError."""
     record = json.dumps(part.record._asdict())
-    metadata = {"format": FORMAT, "record": record, "checksum": _compute_checksum(record, part.steps)}
+    metadata = {"format": FORMAT, "record": record, "checksum": _compute_checksum(record, part.steps[:-1])}
+    metadata["peaks"] = json.dumps([peaks, _compute_checksum(" ".join(peaks), [part.steps.peaks])])
     try:
         atomic.make_folder(path.parent)
         atomic.replace(path, safetensors.numpy.save(part.steps._asdict(), metadata))
@@ -76,14 +78,26 @@ def read_record(path: Path) -> PartRecord:
         return migrate(path.name, metadata, [])[0]
 
 
-def read_part(path: Path) -> BufferPart:
-    """Read and verify a part. Raises: CheckpointError if it is unreadable, damaged or of another format."""
+def read_part(path: Path, peaks: Sequence[str] = ()) -> BufferPart:
+    """Read and verify a part, with these peaks. Raises: CheckpointError if it is unusable."""
     with _open(path) as (file, metadata):
         arrays = [file.get_tensor(name) for name in Steps._fields[: _ARRAYS[metadata["format"]]]]
         if metadata["checksum"] != _compute_checksum(metadata.get("record", ""), arrays):
             raise ValueError("its checksum does not match")
         record, arrays = migrate(path.name, metadata, arrays)
-        return BufferPart(Steps(*arrays), record)
+        return BufferPart(Steps._make((*arrays, _read_peaks(file, metadata, peaks, len(arrays[0])))), record)
+
+
+def _read_peaks(file: Any, metadata: Mapping[str, str], wanted: Sequence[str], size: int) -> npt.NDArray[np.float32]:
+    """A limit that was declared after the steps were made has NaN."""
+    found = np.full((size, len(wanted)), np.nan, np.float32)
+    if wanted and "peaks" in metadata:
+        (names, checksum), stored = json.loads(metadata["peaks"]), file.get_tensor("peaks")
+        if checksum != _compute_checksum(" ".join(names), [stored]):
+            raise ValueError("its checksum does not match")
+        for name in {*names} & {*wanted}:
+            found[:, wanted.index(name)] = stored[:, names.index(name)]
+    return found
 
 
 @contextmanager

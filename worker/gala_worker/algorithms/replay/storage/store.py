@@ -64,6 +64,7 @@ class ReplayStore:
         self._counters, self._buffer = counters, buffer
         self._spaces, self._sources, self._convert = json.loads(json.dumps(spaces)), sources, convert
         self._drops = setup.plan.spec.hyperparameters.drop_stale_steps
+        self._peaks = setup.plan.spec.training_environment.watch.peak_names
         self.learners, self.given_up = setup.plan.spec.learners, {*setup.plan.given_up} - {self._rank}
         """See `replay_files.find_heir`. A learner that is started again may still find itself in the plan's list."""
         self.task = task
@@ -144,7 +145,7 @@ class ReplayStore:
             on_part()
             self._made[path] = 0
             try:
-                steps, record = read_part(self._run_dir / path)
+                steps, record = read_part(self._run_dir / path, self._peaks)
                 check_spaces(record.spaces, self._spaces)
             except (CheckpointError, OtherSpacesError) as error:
                 self._problems += [f"{path} " * isinstance(error, OtherSpacesError) + str(error)] * (not is_borrowed)
@@ -217,7 +218,7 @@ class ReplayStore:
         )
         code, callbacks = self._sources.read(), self._sources.read_callbacks()
         record = PartRecord(self._spaces, made, code, self.task or "", self._replaced, self._reported, callbacks)
-        write_part(self._run_dir / path, BufferPart(steps, record))
+        write_part(self._run_dir / path, BufferPart(steps, record), self._peaks)
         self._made[path], self.rejected, self.task = made, 0, record.task
         self._saved, self._next_first = self._saved + steps.size, self._next_first + steps.size
 

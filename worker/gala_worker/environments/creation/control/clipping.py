@@ -1,7 +1,7 @@
 """The test for a controller whose actions are in other units than the action space, so that clipping ruins them.
 
-An action is far outside if it lies beyond a bound by more than half the range. A controller that saturates comes back
-within the bounds when its error is small; one in other units stays outside.
+An action is far outside if it lies beyond a bound by more than half the range. Only the user knows whether a controller
+that is often there means to saturate.
 """
 
 from __future__ import annotations
@@ -20,11 +20,9 @@ from gala_worker.environments.creation.control.controller import FIELD, RunningC
 from gala_worker.system.notices import notify
 
 FAR: Final = 0.5
-MOSTLY: Final = 0.5
-"""If this share of the distinct actions is far, they get a notice, and are refused if they would fit inside a wrapper.
-A controller that mostly idles at one value may be in other units too."""
+OFTEN: Final = 0.25
+"""It is refused if this share of its distinct actions is far. One that mostly idles may be in other units too."""
 ALWAYS: Final = 0.95
-"""This share of all steps is refused in any case."""
 
 
 class ClippingTest:
@@ -53,10 +51,10 @@ class ClippingTest:
     @property
     def is_suspect(self) -> bool:
         """Whether more steps are needed to tell other units from a start at full power."""
-        return bool(np.max(self._far_distinct) >= MOSTLY * max(len(self._actions), 1))
+        return bool(np.max(self._far_distinct) >= OFTEN * max(len(self._actions), 1))
 
     def judge(self) -> None:
-        """Notify of actions that may be in other units. Raises: SimulatorError if they are."""
+        """Raises: SimulatorError if the actions are often far outside. Those that also fit a wrapper get a notice."""
         if not self._actions:
             return
         index, steps = int(np.argmax(self._far_distinct)), self._actions.total()
@@ -75,9 +73,9 @@ class ClippingTest:
             f"to {values.max():.4g}{place}, and its bounds are {self._low[index]:g} to {self._high[index]:g}. {cause}; "
             "if it is meant to saturate, let it clip its actions itself"
         )
-        if self.is_suspect and (wrapper or share >= ALWAYS):
+        if self.is_suspect:
             raise SimulatorError(message)
-        if self.is_suspect or wrapper:
+        if wrapper:
             notify(message)
 
     def _find_wrapper(self, values: Any, index: int) -> str:

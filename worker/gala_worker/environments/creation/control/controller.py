@@ -61,8 +61,8 @@ class DeclaredController:
                 "observation first, a parameter env gets the simulator, and kwargs give the others"
             ) from None
 
-    def create(self, env: Any) -> tuple[Any, Any]:
-        """Return a new function of the observation, and its method `reset` or None."""
+    def create(self, env: Any) -> tuple[Any, Any, Any]:
+        """Return a new function of the observation, and its methods `reset` and `on_applied`, which may be None."""
         options = {**copy.deepcopy(self._kwargs), **({"env": env} if self.reads_simulator else {})}
         if not self._is_factory:  # an object is copied, or all simulators of a process would share its state
             try:
@@ -73,26 +73,26 @@ class DeclaredController:
                     "class, or a function without parameters that creates it"
                 ) from error
             first = [options.pop("env")] if self._is_env_first else []
-            return functools.partial(made, *first, **options), _find_reset(made)
+            return functools.partial(made, *first, **options), *_find_methods(made)
         if not callable(made := self._target(**options)):
             raise SimulatorError(
                 f"{FIELD}.id: {self.id}() gives {type(made).__name__}, which cannot be called; write a function whose "
                 "first parameter is the observation, or a class with a method __call__(self, observation)"
             )
-        return made, _find_reset(made)
+        return made, *_find_methods(made)
 
 
-def _find_reset(made: Any) -> Any:
-    """Return the method `reset()`, or None if each episode needs a new instance."""
-    reset = getattr(made, "reset", None)  # a number in a PID controller that so names its integral action
-    if not callable(reset):
-        return None
+def _find_methods(made: Any) -> tuple[Any, Any]:
+    """Without a method `reset`, each episode needs a new instance."""
+    reset, on_applied = getattr(made, "reset", None), getattr(made, "on_applied", None)
+    if not callable(reset):  # a number in a PID controller that so names its integral action
+        return None, on_applied
     if required := _list_required(reset, {}):
         raise SimulatorError(
             f"{FIELD}.id: {type(made).__name__}.reset is called without arguments before each episode, but needs "
             f"{', '.join(required)}; give defaults, or rename it so that each episode gets a new instance"
         )
-    return reset
+    return reset, on_applied
 
 
 def _list_required(function: Any, given: Mapping[str, Any]) -> list[str]:
@@ -110,6 +110,11 @@ class RunningController:
 
     listener: ClassVar[Callable[[RunningController, Any, Any], Any] | None] = None
     """In the check before training, gets each observation and action of the user's code, and returns the action."""
+    on_reset: ClassVar[Callable[[RunningController], None] | None] = None
+    """Likewise is called after each `reset`."""
+    applied: Any = None
+    """The episode's latest action, which the user's code is told before its next. A correction replaces it."""
+    _on_applied: Any = None
 
     def __init__(self, declared: DeclaredController, action_space: gymnasium.Space[Any], env: Any) -> None:
         self.declared, self.space, self.env = declared, copy.deepcopy(action_space), env
@@ -126,30 +131,37 @@ class RunningController:
 
     def reset(self, seed: int | None = None) -> None:
         """Begin an episode. `seed` is the simulator's, from which the random actions follow."""
-        self.episodes += 1
+        self.episodes, self.applied = self.episodes + 1, None
         if self.declared.id == "random" and seed is not None:
             self.space.seed(int(np.random.SeedSequence(seed, spawn_key=(2,)).generate_state(1)[0]))
         if ":" not in self.declared.id:
             return
         if self._reset is None:
-            self._act, self._reset = self.declared.create(self.env)
+            self._act, self._reset, self._on_applied = self.declared.create(self.env)
         if self._reset is not None:
             self._reset()
+        if RunningController.on_reset is not None:
+            RunningController.on_reset(self)
 
     def __call__(self, observation: Any, info: Any = None) -> Any:
         """Return the action, in the shapes and dtypes of the action space and within its bounds.
 
         Raises:
             SimulatorError: the action does not fit the space.
-            RuntimeError: it is not finite. A solver may fail now and then, so that counts as a crash.
+            RuntimeError: it is not finite. A solver may fail now and then, so that is no SimulatorError.
         """
         if self.declared.id == "zero":
             return _make_zero(self.space)
         if self.declared.id == "random":
             return self._draw(observation, info)
         self.unclipped = []
+        if self._on_applied is not None and self.applied is not None:
+            self._on_applied(self.applied)
         action = self._conform(self._act(copy.deepcopy(observation)), self.space)  # it may change its argument
-        return action if RunningController.listener is None else RunningController.listener(self, observation, action)
+        if RunningController.listener is not None:
+            action = RunningController.listener(self, observation, action)
+        self.applied = copy.deepcopy(action) if self._on_applied else None
+        return action
 
     def _draw(self, observation: Any, info: Any) -> Any:
         checker = MaskChecker(self.declared.id, self.space)

@@ -1,8 +1,13 @@
-"""The test for a controller whose state outlasts its episode, such as an integrator in a global variable."""
+"""The test for a controller whose state outlasts its episode, such as an integrator in a global variable.
+
+A random controller is none, so both episodes begin with equal states of all random generators in the process.
+"""
 
 from __future__ import annotations
 
 import copy
+import gc
+import random
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
@@ -10,9 +15,10 @@ from typing import Any, Final
 import numpy as np
 from gymnasium import spaces
 
+from gala.errors import SimulatorError
 from gala_worker.environments.base import Transition
 from gala_worker.environments.creation.control.controller import FIELD, RunningController
-from gala_worker.system.notices import notify
+from gala_worker.system.user_code.seeding import seed_global_rngs
 
 TOLERANCE: Final = 0.01
 """The share of its largest size by which an action may differ: a solver's warm start changes the last digits."""
@@ -27,6 +33,19 @@ class LeakTest:
         self._calls: list[tuple[Any, Any]] = []
         self._steps: list[bytes] = []
         self._repeated: list[Any] | None = None
+        self._differs = False
+
+    def note_reset(self) -> None:
+        """Seed the generators, if the episode that begins is one of the two."""
+        if self._controller.episodes == 1 or self._repeated == []:
+            seed_global_rngs(0)
+            gc.unfreeze()
+            kinds = {random.Random, *np.random.BitGenerator.__subclasses__()}
+            for each in [each for each in gc.get_objects() if type(each) in kinds]:
+                if isinstance(each, random.Random):
+                    each.seed(0)
+                else:
+                    each.state = type(each)(0).state
 
     def note_call(self, observation: Any, action: Any) -> Any:
         """Return the action to take: in the repetition the recorded one, so that the simulator repeats itself too."""
@@ -44,7 +63,7 @@ class LeakTest:
             self._steps.append(_digest(transition))
 
     def repeat(self, reset: Callable[[], object], step: Callable[[], Transition]) -> None:
-        """Notify if the controller now acts otherwise. `reset` begins the simulator's first episode again."""
+        """Find out whether it now acts otherwise. `reset` begins the simulator's first episode again."""
         controller, self._repeated = self._controller, []
         with suppress(Exception):  # the run itself reports what the controller raises
             if controller.declared.reads_simulator:
@@ -59,13 +78,17 @@ class LeakTest:
                 np.array([spaces.flatten(controller.space, action) for action in actions], np.float64)
                 for actions in ([action for _, action in self._calls][: len(self._repeated)], self._repeated)
             )
-            if (np.abs(after - before) > TOLERANCE * np.abs(before).max(0)).any():
-                notify(
-                    f"{FIELD}: {controller.declared.id} gave other actions for the same observations in a new episode. "
-                    "Unless it is random, it reads the clock or keeps a state from earlier episodes, which falsifies "
-                    "its score; keep the state in an instance of a class, not in a global variable, and clear all of "
-                    "it in reset()"
-                )
+            self._differs = bool((np.abs(after - before) > TOLERANCE * np.abs(before).max(0)).any())
+
+    def judge(self) -> None:
+        """Raises: SimulatorError if it has."""
+        if self._differs:
+            raise SimulatorError(
+                f"{FIELD}: {self._controller.declared.id} gave other actions for the same observations in a new "
+                "episode, so its score would be false. Keep a state in an instance of a class, not in a global "
+                "variable, and clear all of it in reset(); take the time from the simulator, not from the clock; and "
+                "draw random numbers from a generator of NumPy that exists when the episode begins"
+            )
 
 
 def _digest(transition: Transition) -> bytes:

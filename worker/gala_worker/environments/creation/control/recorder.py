@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import reduce
 from itertools import islice
@@ -31,6 +31,8 @@ class Trace(NamedTuple):
     """The group and the name of each series."""
     values: Values
     """[steps, series]"""
+    travel: Mapping[str, float] = {}
+    """By action, the sum of the sizes of its changes over all steps."""
 
 
 class Recorder:
@@ -47,6 +49,7 @@ class Recorder:
         self._kept = np.empty((0, 0, 0))
         """[B, places, 1 + series]: the step's number and its values. The places are the points, the last, the peaks."""
         self._peaks = np.full((num, 2 * len(self._info_names)), -np.inf)
+        self._travel = {name: np.zeros(num) for name, _, _ in self._numbers["actions"]}
         self._steps, self._strides = np.zeros(num, np.int64), np.ones(num, np.int64)
 
     def begin_step(self, observations: Any, actions: Any) -> None:
@@ -70,6 +73,9 @@ class Recorder:
             self._strides[row] *= 2
         rows = np.flatnonzero(valid & (self._steps % self._strides == 0))
         self._kept[rows, self._steps[rows] // self._strides[rows]] = values[rows]
+        first = 1 + len(self._numbers["observations"])
+        for column, travel in enumerate(self._travel.values(), first):
+            travel += np.fmax(0, abs(values[:, column] - self._kept[:, self._points, column])) * valid
         self._kept[valid, self._points] = values[valid]
         declared = values[:, values.shape[1] - len(self._info_names) :]
         signed = np.hstack([declared, -declared])
@@ -83,7 +89,10 @@ class Recorder:
         kept = self._kept[row][~np.isnan(self._kept[row, :, 0])]
         steps, first = np.unique(kept[:, 0], return_index=True)
         self._kept[row], self._peaks[row], self._steps[row], self._strides[row] = np.nan, -np.inf, 0, 1
-        return Trace(steps.astype(int).tolist(), [*self._series], kept[first, 1:])
+        travel = {name: float(each[row]) for name, each in self._travel.items()}
+        for each in self._travel.values():
+            each[row] = 0.0
+        return Trace(steps.astype(int).tolist(), [*self._series], kept[first, 1:], travel)
 
 
 def _list_numbers(space: Any, path: tuple[Any, ...] = ()) -> Iterator[tuple[str, tuple[Any, ...], int]]:

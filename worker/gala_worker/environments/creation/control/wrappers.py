@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Mapping
 from functools import cached_property
 from typing import Any
 
@@ -10,7 +10,8 @@ import gymnasium
 import numpy as np
 from gymnasium.vector import AutoresetMode
 
-from gala.errors import SimulatorError
+from gala.errors import SimulatorError, describe_exception
+from gala.formats.limits import CONTROLLER_FAILED
 from gala.spec import Environment
 from gala_worker.environments.base import Flags
 from gala_worker.environments.creation.batched import SafeVectorEnv
@@ -22,6 +23,7 @@ from gala_worker.environments.creation.native import NativeEnv, select_row, stac
 from gala_worker.environments.creation.single import check_spaces
 from gala_worker.environments.spaces.masks import MASK_KEY
 from gala_worker.environments.spaces.tensors import select_action
+from gala_worker.system.notices import notify
 
 
 def add_controller(env: gymnasium.Env[Any, Any], environment: Environment) -> gymnasium.Env[Any, Any]:
@@ -71,6 +73,7 @@ class Controlled(gymnasium.Wrapper[Any, Any, Any, Any]):
     def step(self, action: Any) -> Any:
         if self._correction is not None:
             action = self._correction.apply(self._action, action)
+            self._controller.applied = action.copy()
         if self.recorder is not None:
             self.recorder.begin_step(self._observation, action)
         result: Any = self.env.step(action)
@@ -82,13 +85,21 @@ class Controlled(gymnasium.Wrapper[Any, Any, Any, Any]):
             self.recorder.end_step([self._info], np.ones(1, np.bool_))
         if self._correction is None:
             return result
-        if not self._is_over:
-            self._ask()
-        elif not terminated:
-            # Only the last observation's value needs this action. A schedule or a forecast may end with the episode.
-            with suppress(Exception):
+        explores, has_failed, info = self._environment.watch.explores, False, self._info
+        try:
+            if not terminated:
                 self._ask()
-        return self._correction.observe(self._observation, self._action), reward, terminated, truncated, self._info
+        except Exception as error:
+            # At a time limit, only the last observation's value needs it. A schedule may end with the episode.
+            if not truncated and (not explores or isinstance(error, SimulatorError)):
+                raise
+            if has_failed := not truncated:
+                failed = f"{FIELD}: {self._controller.declared.id} failed in the training, which ends the episode"
+                notify(f"{failed}: {describe_exception(error)}", topic=CONTROLLER_FAILED)
+        if explores:
+            info = {**(info if isinstance(info, Mapping) else {}), CONTROLLER_FAILED: float(has_failed)}
+        observation = self._correction.observe(self._observation, self._action)
+        return observation, reward, terminated, has_failed or truncated, info
 
     def choose(self, rows: Flags, actions: Any) -> Any:
         """Return the batch of one action with which the controller plays alone: its own, or a correction of zero."""
