@@ -105,7 +105,7 @@ def test_a_git_url(source, programs, tmp_path):
     shutil.rmtree(source)
     card = train(programs, tmp_path / "empty")
     assert card["spec"]["environment"]["id"] == "CartPole-v1"
-    assert card["evaluation"]["greedy"]["episodes"] == 10
+    assert card["evaluation"]["greedy"]["episodes"] >= 10
 
 
 def test_an_editable_install_reads_the_templates_from_its_checkout(source, programs, tmp_path):

@@ -128,6 +128,8 @@ class LiveRun:
     ) -> None:
         self.name = str(document["metadata"]["name"])
         self.file = folder / f"{self.name}.yaml"
+        if "trainer" not in (spec := document["spec"]):  # the default number depends on the machine's speed
+            document = document | {"spec": spec | {"evaluation": {"episodes": 10} | spec.get("evaluation", {})}}
         self.file.write_text(yaml.safe_dump(document))
         self.directory = folder / "runs" / self.name
         self.log = folder / f"{self.name}.log"

@@ -378,6 +378,6 @@ gymnasium.register("Litter-v0", Litter)
 def test_the_card_of_a_run_with_code_has_the_bundle_s_hash() -> None:
     models = {0: model_file.StoredModel(tensors={}, schema_hash="", spec={}, record={})}
     card = finalize.make_card(make_plan(code={"bundle": {"sha256": "ab" * 32}}), models, "")
-    assert (card["format"], card["code"]) == (11, {"sha256": "ab" * 32})
+    assert (card["format"], card["code"]) == (12, {"sha256": "ab" * 32})
     card = finalize.make_card(make_plan(), models, "")
-    assert (card["format"], "code" in card) == (11, False)
+    assert (card["format"], "code" in card) == (12, False)

@@ -61,7 +61,7 @@ InfoKey = Annotated[str, StringConstraints(min_length=1, max_length=64)]
 InfoKeys = Annotated[Annotated[tuple[InfoKey, ...], Field(max_length=MAX_INFO_KEYS)] | None, EMPTY_MEANS_UNSET]
 
 
-class Watch(NamedTuple):
+class LimitWatch(NamedTuple):
     """What simulators record about a run's limits."""
 
     bounds: tuple[Bound, ...] = ()
@@ -152,7 +152,7 @@ class Environment(Section):
 
     _conventions: int = PrivateAttr(default=CURRENT)
     _key_order: KeyOrder = PrivateAttr(default=OWN_ORDER)
-    _watch: Watch = PrivateAttr(default=Watch())
+    _watch: LimitWatch = PrivateAttr(default=LimitWatch())
 
     @property
     def conventions(self) -> int:
@@ -165,7 +165,7 @@ class Environment(Section):
         return self._key_order
 
     @property
-    def watch(self) -> Watch:
+    def watch(self) -> LimitWatch:
         """Set by `RunSpec.training_environment` and `evaluation_environment`."""
         return self._watch
 
@@ -216,7 +216,7 @@ class Environment(Section):
         copy._key_order = order
         return copy
 
-    def with_watch(self, watch: Watch) -> Environment:
+    def with_watch(self, watch: LimitWatch) -> Environment:
         """Return a copy with another `watch`."""
         copy = self.model_copy()
         copy._watch = watch

@@ -50,7 +50,7 @@ from gala.spec.defaults import (
     divide_simulators,
     shows_atari_screen,
 )
-from gala.spec.environment import Environment, Watch
+from gala.spec.environment import Environment, LimitWatch
 from gala.spec.evaluation import Evaluation
 from gala.spec.experience import Experience
 from gala.spec.gossip import Gossip, Topology
@@ -319,14 +319,16 @@ class RunSpec(Section):
     @property
     def evaluation_environment(self) -> Environment:
         """The environment of evaluations: `environment` with `evaluation.kwargs` laid over its own, and the limits."""
-        return self.environment.with_kwargs(**(self.evaluation.kwargs or {})).with_watch(Watch(self.evaluation.bounds))
+        return self.environment.with_kwargs(**(self.evaluation.kwargs or {})).with_watch(
+            LimitWatch(self.evaluation.bounds)
+        )
 
     @property
     def training_environment(self) -> Environment:
         """The environment of the learners. For one with a model, the controller's failure is one more limit."""
         explores, learns = self.environment.corrected is not None, ALGORITHMS[self.algorithm].learns_model
         bounds = self.evaluation.bounds + (Bound(CONTROLLER_FAILED, 1, 0.0),) * (explores and learns)
-        return self.environment.with_watch(Watch(bounds, explores, learns and bool(bounds)))
+        return self.environment.with_watch(LimitWatch(bounds, explores, learns and bool(bounds)))
 
     def with_conventions(self, version: int) -> RunSpec:
         """Return a copy whose environment has other conventions."""

@@ -76,7 +76,7 @@ def test_the_promised_defaults() -> None:
                 "env": [],
             },
             "checkpoint": {"everySteps": 1_000_000, "everySeconds": 300, "keep": 2},
-            "evaluation": {"everySteps": 1_000_000, "episodes": 10},
+            "evaluation": {"everySteps": 1_000_000},
             "diagnostics": {"maxSnapshots": 200},
             "runPolicy": {"suspend": False, "backoffLimit": 6, "minLearners": 1, "cleanPodPolicy": "Running"},
         },
@@ -114,8 +114,8 @@ def test_null_is_the_default_except_where_it_means_something() -> None:
     assert run.spec.learners == 1
     assert run.spec.topology == Topology()
     assert run.spec.evaluation.every_steps is None
-    assert run.spec.evaluation.episodes == 10
-    assert run.document()["spec"]["evaluation"] == {"everySteps": None, "episodes": 10}
+    assert run.spec.evaluation.usual_episodes == 10
+    assert run.document()["spec"]["evaluation"] == {"everySteps": None}
     run = spec.parse(with_spec(algorithm="GALA-PPO", hyperparameters={"learningRate": None}))
     assert run.spec.hyperparameters.learning_rate == 2.5e-4
 

@@ -58,7 +58,7 @@ class HostedRun:
             "environment": {"id": "world:World", "simulators": 2},
             "totalSteps": ENDLESS,
             "hyperparameters": {"rolloutLength": 16, "learningRate": 0.003, "epochs": 2, "minibatches": 1},
-            "evaluation": {"everySteps": 0},
+            "evaluation": {"everySteps": 0, "episodes": 10},
             "worker": {"gpus": 0},
             **spec,
         }

@@ -168,7 +168,7 @@ def train(folder: Path, game: str, steps: int = 3000, **spec: Any) -> Path:
         "environment": {"id": f"{__name__}:{game}", "simulators": 8},
         "learners": 1,
         "totalSteps": steps,
-        "evaluation": {"everySteps": None},
+        "evaluation": {"everySteps": None, "episodes": 10},
         "worker": {"gpus": 0},
         "hyperparameters": {
             "rolloutLength": 16,

@@ -79,7 +79,7 @@ def test_the_card_and_the_command_have_the_evaluation_kwargs_successes_and_info(
     card = finalize.finalize(run.directory)
     greedy = card["evaluation"]["greedy"]
     assert (greedy["meanReturn"], greedy["successRate"], greedy["info"]) == (12.0, 0.5, {"distance": 4.0})
-    assert (card["format"], card["notices"], card["network"]["name"]) == (11, [], "mlp")
+    assert (card["format"], card["notices"], card["network"]["name"]) == (12, [], "mlp")
     assert card["network"]["parameters"] == len(run.flat.trainable)
     assert worker_status.EVALUATION_ERROR not in stored_card(run)
     assert evaluate.main([str(tmp_path)]) == 0

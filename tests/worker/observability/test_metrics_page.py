@@ -74,7 +74,7 @@ def test_record_keys_are_documented(learner):
     common = documented("Keys of every record")
     optional = {*INFO, worker_status.GPU_UTILIZATION, *CustomUpdate({}, None).record()}
     optional |= {"gradientSteps", "bufferSteps", "temperature", "lostSteps", "repeatedSteps"}
-    optional |= {"stateError", "rewardError", "predictedGain"}
+    optional |= {"stateError", "rewardError", "predictedGain", "loudness", "training"}
     of_ppo = {"approxKl", "updateKl", "clipFraction", "explainedVariance", "actionStd"}
     assert common | documented("Train records") == {*train, *optional, *of_ppo, "simulatorFailures", "discardedSteps"}
     assert documented("Time shares") == set(train[worker_status.TIME_SHARES])

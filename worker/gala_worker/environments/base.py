@@ -65,7 +65,7 @@ class Transition:
     """With `keeps_last`, the usable last observations of the episodes that ended, by row, as the environment gave them.
     `observations` may have a new episode's there, or a stand-in for a terminal one."""
     peaks: npt.NDArray[np.float32] | None = None
-    """`[B, bounds]`, if the environment's `Watch` gives them; see `InfoTally.peaks`. None if no row has stepped."""
+    """`[B, bounds]`, if the `LimitWatch` gives them; see `InfoTally.peaks`. None if no row has stepped."""
 
 
 @dataclass(frozen=True, slots=True)

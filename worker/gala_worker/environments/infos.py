@@ -17,7 +17,7 @@ import numpy.typing as npt
 
 from gala.formats.limits import CONTROLLER_FAILED, is_extreme, name_breaches, name_extremes
 from gala.spec import Environment
-from gala.spec.environment import Watch
+from gala.spec.environment import LimitWatch
 from gala_worker.environments.base import Flags
 from gala_worker.environments.spaces.tensors import to_host
 
@@ -54,7 +54,7 @@ class InfoTally:
         self._last_keys = (*SUCCESS_KEYS, *(environment.info_keys or () if environment else ()))
         self._sum_keys = environment.info_sums or () if environment else ()
         self._mean_keys = environment.info_means or () if environment else ()
-        self._watch = environment.watch if environment else Watch()
+        self._watch = environment.watch if environment else LimitWatch()
         self._limited_keys = self._watch.keys
         self._own_keys = (CONTROLLER_FAILED,) * self._watch.explores
         self.peaks: npt.NDArray[np.float32] | None = None

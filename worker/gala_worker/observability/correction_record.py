@@ -141,7 +141,7 @@ def add_judgement(record: Mapping[str, Any], path: Path) -> dict[str, Any]:
     return {JUDGEMENT: select_judgement(model_card.read_card_of(path) or {}), **record}
 
 
-class Standing(NamedTuple):
+class Delivered(NamedTuple):
     """Which model a user gets."""
 
     guard: Guard
@@ -151,22 +151,22 @@ class Standing(NamedTuple):
     """That sentence, unless the correction acts and has earned it or was asked for."""
 
 
-def decide(record: Mapping[str, Any], controller: Controller, option: str, *, trained: bool) -> Standing:
+def decide(record: Mapping[str, Any], controller: Controller, option: str, *, trained: bool) -> Delivered:
     """Let a correction act only after the verdict `better` with this controller, or if the user's `option` asks."""
     found, edit = mapping(record, JUDGEMENT, comparison.KEY), describe_edit(record, controller)
     if trained:
         words = "this model is the controller with the trained correction, whatever its verdict"
-        return Standing(make_guard(record), words, [edit] if edit else [])
+        return Delivered(make_guard(record), words, [edit] if edit else [])
     obstacle = edit or text(record, FALLBACK) or ("" if found else "it has no verdict")
     if not obstacle and comparison.get_verdict(found) == comparison.BETTER:
         words = f"this model is the controller with the trained correction, which is {comparison.describe(found)}"
-        return Standing(make_guard(record), words, [])
+        return Delivered(make_guard(record), words, [])
     reason = obstacle or comparison.describe(found)
     words = f"this model is the controller itself, and {option} gives the trained correction ({reason})"
-    return Standing(make_guard(record, blocks_all=True), words, [words])
+    return Delivered(make_guard(record, blocks_all=True), words, [words])
 
 
-def describe_for_export(record: Mapping[str, Any], standing: Standing) -> dict[str, str]:
+def describe_for_export(record: Mapping[str, Any], standing: Delivered) -> dict[str, str]:
     """Return the metadata of a correction's ONNX file."""
     return {
         "delivered": standing.words,

@@ -16,7 +16,12 @@ from gala.spec.parsing import loader
 from gala.spec.run import GalaRun, RunSpec, parse
 from gala.support.safe_json import at
 
-FORMER_FIELDS: Final = {("algorithm",): GALA_A2C, ("learners",): 4, ("policy", "normalizeImages"): False}
+FORMER_FIELDS: Final = {
+    ("algorithm",): GALA_A2C,
+    ("learners",): 4,
+    ("policy", "normalizeImages"): False,
+    ("evaluation", "episodes"): 10,
+}
 """The former defaults that do not depend on the algorithm, by path. An API server has written them into its runs."""
 
 

@@ -78,7 +78,7 @@ def test_the_controllers_own_breaches_are_no_mishaps_but_longer_ones_are():
 
 def charge(*peaks, floor=-9.0, lasts=1.0):
     """Return the first player's cost in units of `COST`, for a bound of 1 and a margin of 0.2."""
-    model = limits.Limits(World(1, 1), [Bound("v", 1, 1.0)], Backend(torch.device("cpu"), torch.float32))
+    model = limits.LimitModel(World(1, 1), [Bound("v", 1, 1.0)], Backend(torch.device("cpu"), torch.float32))
     model._network.linear.data[:, 0, 0] = 1  # the peak is the first input
     inputs = torch.zeros(MEMBERS, 1, len(peaks), 4)
     inputs[..., 0] = torch.tensor(peaks)

@@ -15,7 +15,7 @@ from torch.nn import functional
 
 from gala_worker.algorithms.model_based.actuator import Actuator
 from gala_worker.algorithms.model_based.fitting import Examples, compress_rewards
-from gala_worker.algorithms.model_based.limits import Allowance, Limits
+from gala_worker.algorithms.model_based.limits import Allowance, LimitModel
 from gala_worker.model.networks.world import VALUE_GAIN, Move, World, WorldPredictor
 from gala_worker.system.hardware.backend import Number
 
@@ -55,7 +55,7 @@ class Imagined(NamedTuple):
 class Imagination:
     """Plays in the model of a `World`, which gets no gradients."""
 
-    def __init__(self, world: World, actuator: Actuator, discount: float, limits: Limits | None = None) -> None:
+    def __init__(self, world: World, actuator: Actuator, discount: float, limits: LimitModel | None = None) -> None:
         self._limits = limits
         self._world, self._actuator, self._discount = world, actuator, discount
         self._span = 1 / max(1 - discount, 1 / MAX_SPAN)
@@ -118,7 +118,7 @@ class Imagination:
         return Imagined(*(each[:, :, :count] for each in played)), gains, costs
 
     def charge(self, played: Imagined, allowance: Allowance | None, players: int = 1) -> Tensor:
-        """See `Limits.charge`."""
+        """See `LimitModel.charge`."""
         if allowance is None or self._limits is None:
             return played.lasts.new_zeros(1, players, 1)
         lasts = torch.cat((torch.ones_like(played.lasts[:, :1]), played.lasts[:, :-1]), 1).cumprod(1)

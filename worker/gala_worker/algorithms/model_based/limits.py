@@ -45,7 +45,7 @@ class Allowance(NamedTuple):
     """The share of the steps that have the value."""
 
 
-class Limits:
+class LimitModel:
     """Predicts each bound's peak, and whether a step has it, from the arguments of `WorldPredictor.judge`."""
 
     def __init__(self, world: World, bounds: Sequence[Bound], backend: Backend) -> None:

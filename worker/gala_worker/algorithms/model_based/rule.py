@@ -23,7 +23,7 @@ from gala_worker.algorithms.base import PolicySetup
 from gala_worker.algorithms.model_based import fitting, imagination, segments, trust
 from gala_worker.algorithms.model_based.actuator import Actuator
 from gala_worker.algorithms.model_based.exploration import Exploration
-from gala_worker.algorithms.model_based.limits import Allowance, Limits
+from gala_worker.algorithms.model_based.limits import Allowance, LimitModel
 from gala_worker.algorithms.optimizers.adam import STEPS
 from gala_worker.algorithms.optimizers.averaged import AveragedAdam
 from gala_worker.algorithms.replay.experience import Experience
@@ -93,7 +93,7 @@ class ModelBasedRule:
         self._backend = backend = acting.backend
         self._actuator = Actuator(policy, acting.observation_space, corrected.reach if corrected else None)
         bounds = acting.spec.training_environment.watch.bounds
-        self._limits = Limits(world, bounds, backend) if bounds else None
+        self._limits = LimitModel(world, bounds, backend) if bounds else None
         self._allowance: Allowance | None = None
         self._exploration = Exploration(bounds, acting.num_rows, policy.initial_noise if corrected else None)
         self._imagination = imagination.Imagination(world, self._actuator, self._hyper.discount, self._limits)
@@ -134,9 +134,9 @@ class ModelBasedRule:
         """
         if self._actuator.reach or self._limits:
             self._exploration.follow(experience.buffer, experience.rng, experience.count_steps_left())
-        self._set_loudness()
         if not self._steps_left:
             self._begin_round(experience)
+        self._set_loudness()
         ramp = min(1.0, (self._earlier_steps + ROUND_STEPS - self._steps_left) / RAMP_STEPS)
         self._steps_left -= 1
         rates = rate_factor * self._model_rate, ramp * rate_factor * learning_rate
@@ -150,7 +150,7 @@ class ModelBasedRule:
         return norms
 
     def _set_loudness(self) -> None:
-        """An exchange mixes the noise too, so it is set at every step."""
+        """An exchange and the shrinking of a correction change the noise too, so it is set at every step."""
         if self._actuator.reach is not None:
             self._fields["loudness"] = self._exploration.loudness
             self._policy.set_noise(self._policy.initial_noise * self._exploration.loudness)

@@ -91,7 +91,7 @@ class ModelSource(NamedTuple):
     """The global steps that the parameters were trained for."""
     record: Mapping[str, Any] = {}
     """That of a correction; see `correction_record`."""
-    standing: correction_record.Standing | None = None
+    standing: correction_record.Delivered | None = None
     """Whether that correction acts."""
 
 

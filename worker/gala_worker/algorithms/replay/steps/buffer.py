@@ -38,7 +38,7 @@ class Steps(NamedTuple):
     has_next: npt.NDArray[np.bool_]
     """[N], false where the environment gave no usable next observation, or the run keeps no terminal ones."""
     peaks: npt.NDArray[np.float32]
-    """[N, P], those that the run's `Watch` names; NaN where one is unknown."""
+    """[N, P], those that the run's `LimitWatch` names; NaN where one is unknown."""
 
     @property
     def size(self) -> int:
