@@ -27,7 +27,7 @@ def test_the_readmes_example_learns(tmp_path, monkeypatch):
     exec(EXAMPLE, names := {"__name__": "__main__"})
     controller = names["run"].controller
     assert controller["verdict"] == "better"
-    assert names["run"].score / controller["meanReturn"] < 0.35  # about a quarter of the drift
+    assert names["run"].score / controller["meanReturn"] < 0.35  # about a fifth of the drift
     assert json.loads((names["run"].path / "final/card.json").read_text())["notices"] == []
     assert pickle.loads(pickle.dumps(model := names["run"].model)).predict([1, 0, 0])[0] == model.predict([1, 0, 0])[0]
 

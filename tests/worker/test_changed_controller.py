@@ -221,3 +221,19 @@ def test_the_script_that_has_trained_on_its_class_loads_without_a_warning(tmp_pa
     (tmp_path / "train.py").write_text(SCRIPT)
     done = subprocess.run([sys.executable, "train.py"], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("use", ["GAIN = read()\ndef act(seen): return [GAIN]", "def act(seen): return [read()]"])
+def test_a_data_file_counts_before_its_module_is_imported_and_whatever_its_name(tmp_path, monkeypatch, use):
+    (tmp_path / "weighed.py").write_text(f"def read():\n    with open('w.txt') as f: return float(f.read())\n{use}")
+    (tmp_path / "w.txt").write_text("1")
+    (folder := tmp_path / "run").mkdir()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    record_training(make_run(folder, "weighed:act"))
+    del sys.modules["weighed"]
+    (tmp_path / "w.txt").write_text("2")
+    with pytest.warns(UserWarning, match="weighed:act is not the one that the correction was trained on"):
+        gala.load(folder, Oven(), trained=True)
+    del sys.modules["weighed"]

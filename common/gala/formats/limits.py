@@ -20,7 +20,7 @@ from gala.support.safe_json import count, items, mapping, number, text
 
 KEY: Final = "limits"
 MODEL, CONTROLLER = "model", "controller"
-REMEDY: Final = "GALA-MB learns to keep limits, given enough steps; with another algorithm, penalise them in the reward"
+REMEDY: Final = "train GALA-MB for longer; the other algorithms do not learn limits, and need a penalty in the reward"
 CONTROLLER_FAILED: Final = "gala:controller-failed"
 """The key that a correction's training adds to each step's `info`: 1 if the controller has no action after it."""
 CONFIDENCE: Final = 0.95

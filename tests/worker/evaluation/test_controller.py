@@ -63,7 +63,7 @@ def test_a_worse_model_is_shown_everywhere_on_the_evaluations_task(tmp_path, cap
     verdict = "worse than the controller: difference -2.00, 95 % interval -2.00 to -2.00, over the same 10 episodes"
     assert (card["noticeKinds"], verdict in card["notices"][0]) == (["WorseThanController"], True)
     assert verdict in summaries.check_gates(RunDirectory(tmp_path), Evaluation(failIfWorse=True), "again")
-    assert summaries.format_models(RunDirectory(tmp_path))[2:4] == [
+    assert summaries.format_models(RunDirectory(tmp_path))[2:6:3] == [
         "  controller      mean return 0.0 ± 0.0 over 10 episodes, wear 1 (zero)",
         f"  verdict         {verdict}",
     ]

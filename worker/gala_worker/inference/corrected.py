@@ -28,10 +28,10 @@ class CorrectedPredictor(PickledWithCode):
     handed_over: Any = False
     """Whether the last action of `predict` is the controller's own; for a batch, an array of flags."""
 
-    def __init__(self, predictor: Any, declared: Controller, env: Any, *, is_controller: bool = False) -> None:
+    def __init__(self, predictor: Any, declared: Controller, env: Any) -> None:
         """`predictor` has the spaces of a `Correction`. `env` is the caller's environment, or None."""
         self.predictor, self._declared = predictor, DeclaredController(declared)
-        self.is_controller, self._has_copied_code = is_controller, code_file.is_needed(declared.model_dump(mode="json"))
+        self._has_copied_code = code_file.is_needed(declared.model_dump(mode="json"))
         self.observation_space, self.action_space = restore_spaces(predictor.observation_space)
         self._correction = Correction(self.observation_space, self.action_space, declared.reach)
         inner = getattr(env, "unwrapped", None)

@@ -243,12 +243,14 @@ def load_predictor(
     predictor, record = _load(path, env, best=best, trained=trained, environment=environment)
     if (controller := predictor.corrected) is None:
         return predictor
+    model = CorrectedPredictor(predictor, controller, env)  # it imports the controller, whose globals count
     standing = correction_record.decide(record, controller, "trained=True", trained=trained)
     if isinstance(predictor, Predictor):
         predictor.policy.set_guard(standing.guard)
     for message in standing.warnings:
         warnings.warn(f"gala.load: {message}", stacklevel=4)
-    return CorrectedPredictor(predictor, controller, env, is_controller=standing.guard.blocks_all)
+    model.is_controller = standing.guard.blocks_all
+    return model
 
 
 def _load(path: Path, env: Any, *, best: bool, trained: bool, environment: Mapping[str, str]) -> _Loaded:

@@ -32,6 +32,10 @@ KEY: Final = CORRECTION_EVENT
 CONTROLLER, MISSING, RANGES = "controller", "missingReadings", "ranges"
 RANGE_GROWTH: Final = 0.1
 """A range is written again once a reading lies this share of it outside."""
+NO_RANGES: Final = (
+    "the model does not record the ranges of its training's readings, so it takes an error code within the declared "
+    "space for a reading; train it on for a while, or give the observations bounds"
+)
 _OF_VERDICT: Final = (
     *("id", "verdict", "difference", "differenceLow", "differenceHigh", "pairedEpisodes", comparison.GAIN),
     *(comparison.ERROR, comparison.BROKEN_LIMITS, comparison.DIFFERENT_STARTS, comparison.DISASTERS),
@@ -148,7 +152,7 @@ class Delivered(NamedTuple):
     words: str
     """One sentence that says so."""
     warnings: list[str]
-    """That sentence, unless the correction acts and has earned it or was asked for."""
+    """That sentence if the model is the controller itself, or else any doubts."""
 
 
 def decide(record: Mapping[str, Any], controller: Controller, option: str, *, trained: bool) -> Delivered:
@@ -159,8 +163,8 @@ def decide(record: Mapping[str, Any], controller: Controller, option: str, *, tr
         return Delivered(make_guard(record), words, [edit] if edit else [])
     obstacle = edit or text(record, FALLBACK) or ("" if found else "it has no verdict")
     if not obstacle and comparison.get_verdict(found) == comparison.BETTER:
-        words = f"this model is the controller with the trained correction, which is {comparison.describe(found)}"
-        return Delivered(make_guard(record), words, [])
+        words = "this model is the controller with the trained correction, since the run's verdict was better"
+        return Delivered(make_guard(record), words, [] if RANGES in mapping(record, KEY) else [NO_RANGES])
     reason = obstacle or comparison.describe(found)
     words = f"this model is the controller itself, and {option} gives the trained correction ({reason})"
     return Delivered(make_guard(record, blocks_all=True), words, [words])

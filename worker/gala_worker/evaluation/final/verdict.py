@@ -34,6 +34,8 @@ MAX_GROUPS: Final = 500
 MAX_LISTED_PAIRS: Final = 1_000
 ROUNDING: Final = 1e-6
 """Returns that differ by less than this fraction are equal: the same actions in another precision can cause it."""
+MAX_GAIN: Final = 10.0
+"""A larger share says only that the controller's mean is near 0, and is left out."""
 DISASTER_SPREADS: Final = 10.0
 """A training episode is a disaster if it is this many interquartile ranges below the lower quartile."""
 
@@ -98,7 +100,7 @@ def judge(
     found: dict[str, Any] = {"verdict": comparison.UNDECIDED}
     if pairs:
         found |= measure_difference(pairs) | {"pairedEpisodes": len(pairs)}
-        if (size := abs(statistics.mean(other for _, other in pairs))) > ROUNDING * abs(found["difference"]):
+        if (size := abs(statistics.mean(other for _, other in pairs))) * MAX_GAIN > abs(found["difference"]):
             found[comparison.GAIN] = found["difference"] / size
         if found.get("differenceHigh", 0) < 0:
             found["verdict"] = comparison.WORSE

@@ -30,7 +30,7 @@ from gala_worker.system.user_code.source_hashes import is_installed
 TOLERANCE: Final = 1e-6
 """A gain that is computed at the import has other rounding errors on another machine."""
 _VALUE, _FILE = "the value of ", "'s file "
-_WRITES: Final = re.compile(r"write|save|dump|to_csv|FileHandler|basicConfig|open\(.*'[wa]")
+_WRITES: Final = re.compile(r"write|save|dump|to_csv|FileHandler|basicConfig|open\(.*'[wa][bt+]*'")
 _Code = list[tuple[str, Path, str]]
 """The name, the folder and the text of each statement."""
 
@@ -68,11 +68,8 @@ def describe_change(trained: Mapping[str, Any], controller: Controller) -> str:
     """Return a sentence if `controller` is not that of an earlier `identify_controller`; else ""."""
     now = identify_controller(controller) if trained else {}
     # A global's numbers say more than the file that they come from.
-    known = (
-        name
-        for name in now.keys() & trained.keys()
-        if _FILE not in name or _VALUE + name.partition(_FILE)[0] not in trained
-    )
+    common = now.keys() & trained.keys()
+    known = (name for name in common if _FILE not in name or _VALUE + name.partition(_FILE)[0] not in common)
     differing = (name for name in known if not _is_same(now[name], trained[name]))
     if not (changed := sorted({name.removeprefix(_VALUE) for name in differing})):
         return ""
