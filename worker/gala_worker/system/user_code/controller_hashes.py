@@ -68,8 +68,11 @@ def describe_change(trained: Mapping[str, Any], controller: Controller) -> str:
     """Return a sentence if `controller` is not that of an earlier `identify_controller`; else ""."""
     now = identify_controller(controller) if trained else {}
     # A global's numbers say more than the file that they come from.
-    common = now.keys() & trained.keys()
-    known = (name for name in common if _FILE not in name or _VALUE + name.partition(_FILE)[0] not in common)
+    known = (
+        name
+        for name in now.keys() & trained.keys()
+        if _FILE not in name or _VALUE + name.partition(_FILE)[0] not in trained
+    )
     differing = (name for name in known if not _is_same(now[name], trained[name]))
     if not (changed := sorted({name.removeprefix(_VALUE) for name in differing})):
         return ""
