@@ -104,4 +104,4 @@ def test_the_run_resumes_from_its_checkpoint_and_keeps_its_formats(run, name):
     assert state.keys() == stored_state.keys() | {"restarts"}
     added = card.keys() - read_json(STORED / "finished/final/card.json").keys() - {"best"}
     assert card.keys() >= read_json(STORED / "finished/final/card.json").keys()
-    assert card.get("format", 1) == (11 if added else 1)
+    assert card.get("format", 1) == (12 if added else 1)

@@ -17,7 +17,7 @@ def test_an_actors_readings_outlast_a_resume_and_reach_a_warm_start(live_run, mo
         return run
 
     first = finish("valve", 200, env={"DEAD_RANK": "1"})
-    assert len(first.events(1, "correction")) == 2
+    assert sum("missingReadings" in each for each in first.events(1, "correction")) == 2
     finish("valve", 400, "--output", str(first.directory.parent))
     assert first.events(0, "resumed")
     check_delivery(first.directory, monkeypatch)
