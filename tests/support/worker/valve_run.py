@@ -25,6 +25,6 @@ def check_delivery(path, monkeypatch):
     with pytest.warns(UserWarning, match="is the controller itself.*worse than"):  # any other warning is an error
         model = gala.load(path, plant.Valve())
     assert (model.predict(observations, deterministic=False)[0] == plant.OPENING).all()
-    with pytest.warns(UserWarning, match="missing that never was"):
+    with pytest.warns(UserWarning, match="a reading is missing"):
         actions, _ = gala.load(path, plant.Valve(), trained=True).predict(observations)
     assert (actions != plant.OPENING).ravel().tolist() == [True, True, False]

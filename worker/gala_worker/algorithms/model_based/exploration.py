@@ -27,7 +27,7 @@ QUIET: Final = 0.2
 """Steps are the controller's while their corrections are on average no larger than noise of this loudness."""
 PERIOD: Final = 80
 SIMULATOR_PERIOD: Final = 20
-"""The steps of a period: in all, and at least for each simulator."""
+"""The steps of a period: of the run, and at least for each simulator, unless its episodes are shorter."""
 GROWTH: Final = 0.5
 """After a period without a mishap, the ceiling may rise to loudness x (1 + GROWTH / (1 + the times it has fallen))."""
 NEAR_FALL: Final = 1.25
@@ -45,7 +45,7 @@ class Exploration:
     def __init__(self, bounds: Sequence[Bound], num_simulators: int, noise: float | None) -> None:
         """`noise` is that of a correction at a loudness of 1. Without a controller, all harm is a mishap."""
         self._most = np.array([bound.most + 2 * FLOAT32_ROUNDING * abs(bound.most) for bound in bounds])
-        self._period, self._noise = max(PERIOD, SIMULATOR_PERIOD * num_simulators), noise
+        self._num_simulators, self._noise = num_simulators, noise
         self.loudness = self._ceiling = FIRST_LOUDNESS
         self.caution = 1.0
         """The factor on the limits' margins."""
@@ -62,9 +62,10 @@ class Exploration:
         """For each kind, the harm in those steps, and that in the others beyond its tolerance."""
         self._worst = np.full(len(self._most), np.nan)
 
-    def follow(self, buffer: ReplayBuffer, rng: np.random.Generator, steps_left: int) -> None:
+    def follow(self, buffer: ReplayBuffer, rng: np.random.Generator, steps_left: int, learners: int = 1) -> None:
         """Update `loudness` and `caution`. The last period is quiet, since the stored model keeps its noise."""
         oldest = buffer.added - len(buffer)
+        self._period = max(PERIOD // learners, self._num_simulators * min(SIMULATOR_PERIOD, self._longest + 1))
         if self._read is None:
             self._begin(buffer.read(oldest, min(oldest + FIRST_STEPS, buffer.added)))
             self._read, self._longest = buffer.added, int(buffer.steps.positions.max())

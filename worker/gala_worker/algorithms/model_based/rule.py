@@ -133,7 +133,8 @@ class ModelBasedRule:
         The norms are the model's. A policy's gradient that is not finite only costs the policy that step.
         """
         if self._actuator.reach or self._limits:
-            self._exploration.follow(experience.buffer, experience.rng, experience.count_steps_left())
+            left, learners = experience.count_steps_left(), experience.store.learners
+            self._exploration.follow(experience.buffer, experience.rng, left, learners)
         if not self._steps_left:
             self._begin_round(experience)
         self._set_loudness()
