@@ -20,9 +20,15 @@ from network_cases import events
 
 pytestmark = [pytest.mark.slow, pytest.mark.gpu, pytest.mark.usefixtures("gpu_processes")]
 OVEN = {"id": "controlled_plants:Oven", "controller": {"id": "controlled_plants:proportional", "correction": True}}
+LIMITED = {
+    "environment": OVEN | {"id": "corrected_run:MeteredOven", "simulators": 16},
+    "evaluation": {"everySteps": None, "episodes": 2, "limits": [{"key": "power", "atMost": 1300}]},
+}
 
 
-@pytest.mark.parametrize("fields", [{}, {"environment": OVEN | {"simulators": 16}}], ids=["alone", "correcting"])
+@pytest.mark.parametrize(
+    "fields", [{}, {"environment": OVEN | {"simulators": 16}}, LIMITED], ids=["alone", "correcting", "limited"]
+)
 @on_fake_gpu
 def test_a_learner_trains_and_resumes_and_waits_only_when_a_round_begins(fields):
     step, waits = ModelBasedRule.step, []
