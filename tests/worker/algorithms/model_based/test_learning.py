@@ -113,6 +113,7 @@ def test_a_resume_has_the_model_and_all_three_optimisers(tmp_path):
         with VirtualRun(make_spec(1000, gain=0.0), folder=tmp_path) as run:
             run.train(steps)
             run.save()
+            run.learners[0].agent._acting.policy.set_noise(0.1)  # a resume begins quietly
             states.append([run.average(), *(each.clone() for each in get_rule(run).optimizer_state.values())])
     assert len(states[0]) == 14
     assert all(each.any() for each in states[0])
