@@ -62,7 +62,7 @@ InfoKeys = Annotated[Annotated[tuple[InfoKey, ...], Field(max_length=MAX_INFO_KE
 
 
 class LimitWatch(NamedTuple):
-    """What simulators record about a run's limits."""
+    """The bounds that a simulator measures in each step, and its role in a training."""
 
     bounds: tuple[Bound, ...] = ()
     explores: bool = False

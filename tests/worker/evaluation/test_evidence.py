@@ -1,4 +1,4 @@
-"""What a verdict rests on: its number of episodes, the training's disasters, the limits' breaches, and its price."""
+"""A verdict's evidence: its number of episodes, the training's disasters, the limits' breaches, and its price."""
 
 import itertools
 import time

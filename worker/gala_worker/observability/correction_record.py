@@ -1,4 +1,4 @@
-"""What a correction was trained on, and whether it may act.
+"""The record of a correction's training, and the decision whether it acts.
 
 It was trained on a controller, and on readings within some ranges, of which some may have been missing.
 Every rank writes that into its metrics as `correction` events, which outlast a restart, a resume and the rank itself.
@@ -146,7 +146,7 @@ def add_judgement(record: Mapping[str, Any], path: Path) -> dict[str, Any]:
 
 
 class Delivered(NamedTuple):
-    """Which model a user gets."""
+    """The guard of a loaded correction, and the words that tell a user whether it acts."""
 
     guard: Guard
     words: str

@@ -40,7 +40,7 @@ class Allowance(NamedTuple):
     most: Tensor
     margin: Tensor
     floor: Tensor
-    """What is allowed in any case. A flag, or a value that rests on its bound, cannot keep a margin."""
+    """The lowest allowed peak. A flag, or a value that rests on its bound, cannot keep a margin."""
     presence: Tensor
     """The share of the steps that have the value."""
 
