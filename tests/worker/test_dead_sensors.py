@@ -82,13 +82,12 @@ def test_a_stack_is_not_corrected_until_the_reading_has_left_it(tmp_path):
 
 
 @pytest.mark.parametrize("is_resumed", [False, True])
-def test_a_model_without_a_record_acts_as_ever_and_says_so(tmp_path, is_resumed):
+def test_a_model_without_a_record_hands_over_on_a_missing_reading(tmp_path, is_resumed):
     run = make_run(tmp_path, **STEADY)
     record_training(run, is_recorded=False)
     if is_resumed:
         record_training(run)
-    with pytest.warns(UserWarning, match="does not record which readings"):
-        assert gala.load(run.file, Oven(), trained=True).predict([NAN])[0] != POWER
+    assert flag_corrected(gala.load(run.file, Oven(), trained=True), np.float32([[0], [NAN]])) == [True, False]
 
 
 @pytest.mark.slow

@@ -192,8 +192,7 @@ def test_a_correction_of_an_earlier_release_acts_only_if_its_card_says_better(tm
     file.with_name("card.json").write_text(json.dumps(card))
     for path in (tmp_path, file):
         if verdict == "better":
-            with pytest.warns(UserWarning, match="does not record the ranges"):
-                assert (act(path) < POWER).all()
+            assert (act(path) < POWER).all()
         else:
             load_controller(path, verdict)
     load_controller(shutil.copy(file, tmp_path / "alone.safetensors"), "it has no verdict")

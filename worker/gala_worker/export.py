@@ -44,9 +44,9 @@ def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool, trained: bo
         from gala_worker.environments.creation.control.correction import restore_spaces
         from gala_worker.environments.spaces.layout import reorder
         from gala_worker.evaluation.evaluators import Player, require_policy
+        from gala_worker.evaluation.models.standing import describe_for_export
         from gala_worker.evaluation.spaces_probe import get_simulator_spaces
-        from gala_worker.model import actor, guard, onnx_export
-        from gala_worker.observability import correction_record
+        from gala_worker.model import actor, onnx_export
         from gala_worker.players import enter_code_folder, load_best, load_newest, open_plan
         from gala_worker.system import files
     files.check_file(file, str(file), [".onnx"])
@@ -68,9 +68,8 @@ def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool, trained: bo
             policy, observed, spaces[1], per_key=per_key, with_value=not has_critic, reach=reach
         )
     if standing := source.standing:
-        is_unrecorded = standing.guard.seen is None and not standing.guard.blocks_all
-        sys.stderr.writelines(f"warning: {each}\n" for each in standing.warnings + [guard.UNRECORDED] * is_unrecorded)
-        model.metadata_props.update(correction_record.describe_for_export(source.record, standing))
+        sys.stderr.writelines(f"warning: {each}\n" for each in standing.warnings)
+        model.metadata_props.update(describe_for_export(source.record, standing))
     model.metadata_props.update(
         {
             "run": plan.run_name,

@@ -55,6 +55,7 @@ from gala_worker.evaluation.final.delivery import Delivery
 from gala_worker.evaluation.final.failure_cause import Evidence, do_actions_cause_failures
 from gala_worker.evaluation.final.scores import UNFINISHED, FinalScores
 from gala_worker.evaluation.models.model_choice import average_models, choose_models
+from gala_worker.evaluation.models.standing import describe_edit
 from gala_worker.evaluation.results.progress import throttle
 from gala_worker.evaluation.scheduling.isolation import has_independent_instances
 from gala_worker.gossip import history
@@ -142,7 +143,7 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
         save((), {})
     else:
         notices += FinalScores(card, run_dir, plan, progress, save, PROGRESS_SECONDS).add(model, best, threads)
-    delivery.settle(correction_record.describe_edit(record, controller) if controller else "")
+    delivery.settle(describe_edit(record, controller) if controller else "")
     # After the evaluation has closed its simulator, which may hold the only licence.
     if _may_depend_on_hash_seed(plan, notices) and (found := hash_order.check_hash_order(plan.spec)):
         save(found, {})

@@ -39,13 +39,13 @@ from gala_worker.environments.spaces.layout import check_vocabularies, describe_
 from gala_worker.environments.spaces.observations import is_text, remove_keys, walk_space
 from gala_worker.environments.spaces.tensors import select_action
 from gala_worker.evaluation.evaluators import CPU, Evaluator
+from gala_worker.evaluation.models.standing import add_judgement, decide
 from gala_worker.evaluation.spaces_probe import EnvironmentSpaces, get_spaces, read_spaces
 from gala_worker.inference.corrected import CorrectedPredictor
 from gala_worker.inference.errors import PredictionInputError as PredictionInputError
 from gala_worker.inference.pickling import PickledWithCode
 from gala_worker.model import actor
 from gala_worker.model.flat import FlatState, ModelDescription
-from gala_worker.model.guard import UNRECORDED, find_missing
 from gala_worker.model.networks.inputs import list_dict_paths
 from gala_worker.model.policy import make_run_policy
 from gala_worker.observability import correction_record
@@ -110,10 +110,8 @@ class Predictor(PickledWithCode):
         """Return the flags [B] of the observations that get no correction, and warn of an unknown reading."""
         if (guard := self.policy.guard) is None:
             return np.zeros(len(rows), np.bool_)
-        blocked = guard.find_blocked(space := self._adapter.observation_space, rows)
-        if guard.seen is None and not guard.blocks_all and any(find_missing(space, rows)):
-            warnings.warn(f"predict: a reading is missing; {UNRECORDED}", stacklevel=4)
-        elif blocked.any() and not guard.blocks_all:
+        blocked = guard.find_blocked(self._adapter.observation_space, rows)
+        if blocked.any() and not guard.blocks_all:
             message = (
                 "predict: a reading is missing, or far outside those of the training, so the action is the controller's"
             )
@@ -244,9 +242,8 @@ def load_predictor(
     if (controller := predictor.corrected) is None:
         return predictor
     model = CorrectedPredictor(predictor, controller, env)  # it imports the controller, whose globals count
-    standing = correction_record.decide(record, controller, "trained=True", trained=trained)
-    if isinstance(predictor, Predictor):
-        predictor.policy.set_guard(standing.guard)
+    policy = predictor.policy if isinstance(predictor, Predictor) else None
+    standing = decide(record, controller, policy, "trained=True", trained=trained)
     for message in standing.warnings:
         warnings.warn(f"gala.load: {message}", stacklevel=4)
     model.is_controller = standing.guard.blocks_all
@@ -271,7 +268,7 @@ def _load(path: Path, env: Any, *, best: bool, trained: bool, environment: Mappi
     elif best:
         raise UsageError(f"gala.load: best=True needs a run's folder, but {path} is one model")
     model = model_file.read_model(found)
-    spec, record = _read_spec(found, model), correction_record.add_judgement(model.record, found)
+    spec, record = _read_spec(found, model), add_judgement(model.record, found)
     if spec.environment.corrected and "rank" in record:  # a learner's own
         record = correction_record.complete_record(record, found.parent.parent.parent)
     # The run's folder is at most three levels up: learner-0/final/model.safetensors.

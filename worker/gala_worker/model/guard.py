@@ -23,6 +23,7 @@ from torch import Tensor
 from gala_worker.environments.base import Flags
 from gala_worker.environments.spaces.packing import Entry
 from gala_worker.model.normalisation.observation_survey import MAX_MAGNITUDE, MAX_READING
+from gala_worker.model.normalisation.vectors import decode_variance
 
 Readings = Mapping[str, Mapping[str, Sequence[int]]]
 """By entry and by kind, the positions of missing readings. Every entry that the actor sees is a key."""
@@ -38,10 +39,8 @@ FAR: Final = 2.0
 ROUNDING: Final = 1e-5
 MAX_RANGES: Final = 256
 """A larger entry, such as an image, has one range for all its numbers."""
-UNRECORDED: Final = (
-    "the model does not record which readings its training has seen missing, so its correction acts on any; train it "
-    "again, or use the controller alone while a sensor is dead"
-)
+DEVIATIONS: Final = 3.0
+"""Without a record, a range extends this many standard deviations from the training's mean."""
 
 
 def _list_values(space: Any, rows: npt.NDArray[Any]) -> Iterator[tuple[str, npt.NDArray[Any]]]:
@@ -67,12 +66,22 @@ def find_ranges(space: Any, rows: npt.NDArray[Any]) -> Iterator[tuple[str, npt.N
         yield name, np.fmax.reduce([-values, values], 1)
 
 
+def estimate_ranges(policy: Any) -> dict[str, Any]:
+    """Return `Guard.ranges` from a policy's statistics of its observations, if it has such."""
+    if policy.normalisation is None or policy.encoders is not None:
+        return {}
+    _, mean, variance = policy.normalisation.moments
+    sides = mean.cpu().numpy() + DEVIATIONS * np.sqrt(decode_variance(variance.cpu().numpy())) * [[-1], [1]]
+    sizes = {name: part.shape[0] for name, part in policy.reader.parts.items() if len(part.shape) == 1}
+    return dict(zip(sizes, np.split(sides, np.cumsum([*sizes.values()]), 1), strict=False))
+
+
 @dataclass(frozen=True)
 class Guard:
     """Where it blocks an observation, the correction is 0 and a memory starts anew."""
 
     seen: Readings | None = None
-    """None if the training has not recorded them. No reading is blocked then."""
+    """None if the training has not recorded them. Every missing reading is blocked then."""
     blocks_all: bool = False
     """Whether the model is the controller itself."""
     ranges: Mapping[str, Any] | None = None
@@ -118,5 +127,5 @@ class Guard:
 
     def _find_unseen(self, name: str, kind: str, size: int) -> Flags:
         if self.seen is None or name not in self.seen:
-            return np.zeros(size, np.bool_)
+            return np.full(size, self.seen is None)
         return np.isin(np.arange(size), self.seen[name].get(kind, ()), invert=True)

@@ -20,8 +20,8 @@ from gala.spec import RunSpec
 from gala.support import atomic
 from gala.support.safe_json import mapping
 from gala_worker.checkpointing import model_file
+from gala_worker.evaluation.models.standing import select_judgement
 from gala_worker.model.flat import Schema
-from gala_worker.observability.correction_record import select_judgement
 
 
 class Delivery:

@@ -24,6 +24,7 @@ from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.evaluation.episodes import MAX_EPISODE_STEPS
 from gala_worker.evaluation.evaluators import Evaluator, Player
 from gala_worker.evaluation.models.model_choice import average_models, choose_models
+from gala_worker.evaluation.models.standing import Delivered, add_judgement, decide
 from gala_worker.gossip import history
 from gala_worker.observability import correction_record
 
@@ -91,7 +92,7 @@ class ModelSource(NamedTuple):
     """The global steps that the parameters were trained for."""
     record: Mapping[str, Any] = {}
     """That of a correction; see `correction_record`."""
-    standing: correction_record.Delivered | None = None
+    standing: Delivered | None = None
     """Whether that correction acts."""
 
 
@@ -109,8 +110,7 @@ def _guard(evaluator: Evaluator, run_dir: Path, plan: RunPlan, source: ModelSour
     record = correction_record.complete_record(source.record, run_dir)
     if not isinstance(evaluator, Player):
         return source._replace(record=record)
-    standing = correction_record.decide(record, controller, "--trained", trained=trained)
-    evaluator.policy.set_guard(standing.guard)
+    standing = decide(record, controller, evaluator.policy, "--trained", trained=trained)
     words = source.words + " (the controller itself)" * standing.guard.blocks_all
     return ModelSource(words, source.steps, record, standing)
 
@@ -142,7 +142,7 @@ def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan, *, trained: 
     is_held = plan.spec.environment.corrected is not None and not trained
     if model is not None and (is_held or of_model >= min(steps, plan.total_steps)):
         _load(evaluator, model, str(final))
-        source = ModelSource("final model", of_model, correction_record.add_judgement(model.record, final))
+        source = ModelSource("final model", of_model, add_judgement(model.record, final))
         return _guard(evaluator, run_dir, plan, source, trained=trained)
     due = plan.spec.checkpoint
     if not newest:
