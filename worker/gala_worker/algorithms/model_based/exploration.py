@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 import numpy as np
+import numpy.typing as npt
 
 from gala.formats.limits import Bound
 from gala.spec.learning import FIRST_STEPS
@@ -25,6 +26,9 @@ LOG_LOUDNESS: Final = (-1.3, 1.2)
 kinks close to the controller. Without loud ones it cannot tell a correction's effects from those of the states."""
 QUIET: Final = 0.2
 """Steps are the controller's while their corrections are on average no larger than noise of this loudness."""
+OUTGROWN: Final = 0.25
+MAX_OUTGROWN_SHARE: Final = 1 / 3
+"""Periods below this loudness are left out of the learning once they are at most this share of the steps."""
 PERIOD: Final = 80
 SIMULATOR_PERIOD: Final = 20
 """The steps of a period: of the run, and at least for each simulator, unless its episodes are shorter."""
@@ -74,6 +78,17 @@ class Exploration:
         if is_mishap.any() or self._age >= self._period:
             self._end_period(is_mishap, rng)
         self.loudness = min(self.loudness, FIRST_LOUDNESS if steps_left < self._period else math.inf)
+
+    def find_outgrown(self, actions: npt.NDArray[np.float32]) -> npt.NDArray[np.bool_] | None:
+        """Return the flags [N] of the quiet periods among stored `actions`, if so few are quiet that they are left out.
+
+        They show no action's effect, and their good rewards would be taken for a virtue of the states that they visit.
+        """
+        if self._noise is None or not (starts := np.arange(0, len(actions), PERIOD)).size:
+            return None
+        sizes = np.diff(starts, append=len(actions))
+        is_quiet = np.add.reduceat(np.square(actions).mean(1), starts) <= sizes * (OUTGROWN * self._noise) ** 2
+        return is_quiet.repeat(sizes) if is_quiet @ sizes <= MAX_OUTGROWN_SHARE * len(actions) else None
 
     def _begin(self, first: Steps) -> None:
         going_on = first.rewards if first.terminated.all() else first.rewards[~first.terminated]

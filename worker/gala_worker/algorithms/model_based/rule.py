@@ -202,7 +202,8 @@ class ModelBasedRule:
     def _begin_round(self, experience: Experience) -> None:
         self._rng, self._steps_left, self._rounds = experience.rng, ROUND_STEPS, self._rounds + 1
         self._outliers.on_block(experience.sources, has_changed=self._rounds % CHECK_ROUNDS == 1, bound=None)
-        drawn = segments.draw(experience, self._neighbours, ROUND_SEGMENTS, self._policy, self._hyper.reward_bounds)
+        bounds, outgrown = self._hyper.reward_bounds, self._exploration.find_outgrown(experience.buffer.steps.actions)
+        drawn = segments.draw(experience, self._neighbours, ROUND_SEGMENTS, self._policy, bounds, outgrown)
         self._measure(experience, drawn)
         if self._limits is not None and self._examples is not None:
             self._allowance = self._limits.fit(self._examples, drawn.peaks[1:], self._rng, self._exploration.caution)

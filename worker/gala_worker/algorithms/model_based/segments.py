@@ -70,14 +70,19 @@ def draw(
     count: int,
     policy: PolicyNetwork,
     reward_bounds: tuple[float, float],
+    left_out: npt.NDArray[np.bool_] | None = None,
 ) -> Segments:
     """Return `count` segments on the policy's device, half of them of recorded steps if there are any.
 
-    `neighbours` has the entries "buffer" and "recorded". With hindsight most segments have a new goal.
+    `neighbours` has the entries "buffer" and "recorded". With hindsight most segments have a new goal. None begins
+    with a step of the buffer that is `left_out`.
     """
     buffer, recorded, hindsight, rng = experience.buffer, experience.recorded, experience.hindsight, experience.rng
     of_recorded = 0 if recorded is None else count // 2
-    steps, exists = neighbours["buffer"].read(buffer.steps, buffer.added, buffer.draw(count - of_recorded, rng))
+    firsts = buffer.draw(count - of_recorded, rng)
+    while left_out is not None and (again := left_out[firsts]).any():
+        firsts[again] = buffer.draw(int(again.sum()), rng)
+    steps, exists = neighbours["buffer"].read(buffer.steps, buffer.added, firsts)
     if hindsight is not None:
         steps = hindsight.relabel(steps, rng, 1 + LENGTH)
     if recorded is not None:
