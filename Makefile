@@ -4,6 +4,8 @@ SHELL := /bin/bash
 
 PYTHON_VERSION := $(file < .python-version)
 PYTHON ?= python$(PYTHON_VERSION)
+NEXT_PYTHON := 3.15
+NEXT_PACKAGES := gymnasium cloudpickle grpcio protobuf safetensors psutil threadpoolctl scipy aiohttp prometheus-client cryptography obstore tensorboard nvidia-ml-py
 VENV ?= .venv
 BIN := $(VENV)/bin
 FILE ?= examples/quickstart.yaml
@@ -60,6 +62,11 @@ install: $(VENV)/installed-run ## install GALA and its training dependencies int
 install-dev: $(VENV)/installed-dev ## also install the test dependencies
 
 install-integrations: $(VENV)/installed-integrations ## also install the large packages that the slow and cluster tests use
+
+# Without ale-py, which has no wheel for it.
+install-next-python: ## install GALA under the next Python into .venv/next, for the tests of stored runs
+	@test -e .venv/next/installed || { PYENV_VERSION=$(NEXT_PYTHON) python$(NEXT_PYTHON) -m venv .venv/next && \
+	.venv/next/bin/python -m pip install --quiet --no-cache-dir --no-compile "$(TORCH)" -e '.[export]' $(NEXT_PACKAGES) && touch .venv/next/installed; }
 
 install-browser: ## install Chromium for the dashboard's tests, if there is none (Debian, root)
 	tests/support/install_chromium.sh

@@ -1090,9 +1090,9 @@ spec:
                     minimum: -10
                     maximum: 0.5
                   dropStaleSteps:
-                    description: 'GALA-SAC, GALA-MB: stored steps that other code or other kwargs have made are left out,
+                    description: 'GALA-SAC, GALA-MB: stored steps that other code, data or kwargs have made are left out,
                       and their files stay. false keeps them, as after a harmless edit. true also leaves out those of other
-                      spaces, or whose code is not recorded.'
+                      spaces.'
                     type: boolean
                   hindsight:
                     description: 'GALA-SAC, GALA-MB: hindsight replay, for an environment with achieved_goal, desired_goal
@@ -3906,6 +3906,10 @@ spec:
                     minimum: 0
                     maximum: 1000000
                     exclusiveMinimum: true
+                  sharedServers:
+                    description: 'true = several simulators may be connected to one server, since they cannot affect each
+                      other there: each has a world of its own, or it serves licences or data. Unset = such a run is refused.'
+                    type: boolean
                   maxRestarts:
                     description: Restarts of one worker process that its later episodes and steps have not made up for. The
                       next failure ends the learner. 0 = no restarts.

@@ -19,8 +19,9 @@ import subprocess
 import sys
 import tempfile
 from contextlib import closing
+from contextvars import ContextVar
 from pathlib import Path
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 import gala
 from gala_worker.inference.corrected import CorrectedPredictor
@@ -60,15 +61,15 @@ def describe_environment(task: str, *, correction: bool) -> dict[str, Any]:
     return environment
 
 
+_present = ContextVar[tuple[Env, dict[str, Any]]]("present")
+"""The simulator for the checks, and their results. The learner runs in this process."""
+
+
 class Checks:
     """GALA's callback. Unlike `spec.evaluation`, it checks at fixed steps, and plays no sampled episodes."""
 
-    env: ClassVar[Env]
-    result: ClassVar[dict[str, Any]]
-    """The learner runs in this process, so `measure_gala` shares these two with it."""
-
     def __init__(self, episodes: int) -> None:
-        self._episodes = episodes
+        self._episodes, (self.env, self.result) = episodes, _present.get()
 
     def on_update(self, learner: Any) -> None:
         self.result.update(*learner.get_attr("tally"))
@@ -85,7 +86,8 @@ def measure_gala(
 ) -> dict[str, Any]:
     """Train one of `GALA_RUNS`, and score the stored model."""
     (algorithm, correction), limit = GALA_RUNS[contender], TASKS[task].limit
-    Checks.env, Checks.result = env, {"checks": []}
+    result: dict[str, Any] = {"checks": []}
+    _present.set((env, result))
     with tempfile.TemporaryDirectory() as folder:
         run = gala.train(
             algorithm=algorithm,
@@ -100,7 +102,7 @@ def measure_gala(
             debug=True,
             progress=False,
         )
-        return score(task, env, gala.load(run.path, env, trained=True).predict) | Checks.result
+        return score(task, env, gala.load(run.path, env, trained=True).predict) | result
 
 
 def measure_sbx(task: str, env: Counting, seed: int, steps: int, *, normalises: bool) -> dict[str, Any]:

@@ -14,6 +14,7 @@ import torch
 from safetensors.torch import load_file
 
 import gala
+from cells import run_cell
 from gala import report
 from gala.errors import CheckpointError, SimulatorError, UsageError
 from gala.formats.conventions import UNWRAPPED
@@ -67,8 +68,7 @@ class Guess(gymnasium.Env):
 
 
 def define(source, name="Guess"):
-    exec(source, cells := {"__name__": "__main__"})
-    return cells[name]
+    return run_cell(source, {"__name__": "__main__"})[name]
 
 
 def repeat_notebook(simulator, **environment):
@@ -123,11 +123,13 @@ def test_code_of_another_python_is_renewed_only_by_its_own_classes_and_kept(tmp_
         repeat_notebook(define(NOTEBOOK), wrappers=[{"id": "FlattenObservation"}])
     with pytest.raises(UsageError, match=r"scores -2\.95242 .* scored 2\.9524.* rename code-3\.\d+\.pkl to code\.pkl"):
         repeat_notebook(define(NOTEBOOK.replace("reward = float", "reward = -float")))
+    observations = [[0.5, -0.5], [-0.9, 0.3], [0.1, 0.8]]
+    actions = gala.load(run).predict(observations)[0].tolist()  # the class has the spaces
     with pytest.raises(SimulatorError, match=r"for Python 3\.11.*repeat the run's gala\.train"):
-        gala.load(run)
+        code_file.find_object("Guess")
 
     assert repeat_notebook(define(NOTEBOOK)).score == pytest.approx(2.95242)
-    assert gala.load(run).predict([0.5, -0.5])[0] in (0, 1)
+    assert gala.load(run).predict(observations)[0].tolist() == actions
     assert "the former file is code-3.11.pkl" in capsys.readouterr().err
     assert {file.name: file.read_bytes() for file in run.glob("code-*")} == {"code-3.11.pkl": stored}
     assert (run / "final/card.json").read_bytes() == card

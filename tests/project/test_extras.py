@@ -47,7 +47,7 @@ for call in (gala.train, gala.load, gala.submit, gala.ClusterRun):
 
 
 @pytest.mark.slow
-def test_with_the_worker_extra_a_script_trains_is_warned_finishes_early_and_loads(tmp_path):
+def test_with_the_worker_extra_a_script_is_refused_trains_finishes_early_and_loads(tmp_path):
     (tmp_path / "game.py").write_text(GAME)
     script = """
 import gala
@@ -69,6 +69,11 @@ except gala.GalaError as error:
     print(str(error).partition(" (")[0])
 
 Game.target = 1
+try:
+    gala.train(**settings)
+except gala.GalaError as error:
+    print(str(error).partition("in them: ")[2].partition(";")[0])
+Game.target = 0
 run = gala.train(
     **settings, callbacks=[Updates], callback=stop_when_solved, progress=False, evaluation={"episodes": 1},
     hyperparameters={"rollout_length": 32, "learning_rate": 1e-3, "discount": 0.5},
@@ -78,6 +83,10 @@ print(run.state, run.score, run.metrics[-1]["measures"] == {"updates": run.metri
 print(gala.load(run.path, Game()).predict([0.0])[0])
 """
     done = run_script(create_environment(tmp_path / "venv", "worker"), tmp_path, script)
-    assert done.stdout.splitlines() == ["spec.tracking needs the [wandb] extra", "finished 10.0 True", "0"]
-    assert "will not see what this program has changed in them: game.Game.target (1 here, 0 for them)" in done.stderr
+    assert done.stdout.splitlines() == [
+        "spec.tracking needs the [wandb] extra",
+        "game.Game.target (1 here, 0 for them)",
+        "finished 10.0 True",
+        "0",
+    ]
     assert done.stderr.count("returned False, which has no effect; call run.finish()") == 1

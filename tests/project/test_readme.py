@@ -10,6 +10,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from cells import run_cell
+
 ROOT = Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text()
 (EXAMPLE,) = re.findall(r"^```python\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
@@ -24,7 +26,7 @@ def test_the_readme_is_short():
 @pytest.mark.timeout(600)
 def test_the_readmes_example_learns(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    exec(EXAMPLE, names := {"__name__": "__main__"})
+    names = run_cell(EXAMPLE, {"__name__": "__main__"})
     controller = names["run"].controller
     assert controller["verdict"] == "better"
     assert names["run"].score / controller["meanReturn"] < 0.35  # about a fifth of the drift

@@ -21,6 +21,7 @@ import fcntl
 import gc
 import importlib
 import io
+import linecache
 import os
 import pickle
 import re
@@ -274,7 +275,9 @@ def _run(command: list[str]) -> None:
         runpy.run_module(rest[0], run_name="__main__", alter_sys=True)
     elif first == "-c":
         sys.argv = [first, *rest[1:]]
-        exec(rest[0], vars(main))
+        code = compile(rest[0], "<string>", "exec", dont_inherit=True)
+        linecache._register_code(code, rest[0], "<string>")  # as Python does
+        exec(code, vars(main))
     else:
         sys.argv = [first, *rest]
         runpy.run_path(first, run_name="__main__")

@@ -4,6 +4,7 @@ import importlib
 import json
 import subprocess
 import sys
+from contextlib import closing
 
 import pytest
 
@@ -12,8 +13,12 @@ from controlled_plants import Oven
 from corrected_run import evaluate_as_json, make_run, record_training
 from gala.spec import Controller
 from gala_worker import finalize
+from gala_worker.environments.factory import make_simulators
 from gala_worker.evaluation.final import verdict
-from gala_worker.system.user_code.controller_hashes import describe_change, identify_controller
+from gala_worker.evaluation.models.standing import describe_edit
+from gala_worker.observability.correction_record import complete_record
+from gala_worker.system.identity import reads
+from gala_worker.system.identity.controller import describe_change, identify_controller
 
 FILES = {
     "mill.py": '''
@@ -161,6 +166,25 @@ def test_an_edited_data_file_is_named(install, controller, old, named):
     assert describe_change(trained, controller) == ""
     install(old, "1")
     assert f": {named} changed" in describe_change(trained, controller)
+
+
+@pytest.mark.slow
+def test_a_file_whose_name_the_controller_computes_is_recorded_when_it_is_read(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(reads, "_found", {})
+    (tmp_path / "tuned.py").write_text("import numpy\ndef act(observation):\n    return numpy.loadtxt(f'gain{1}')")
+    (file := tmp_path / "gain1").write_text("500")
+    (folder := tmp_path / "run").mkdir()
+    run = make_run(folder, "tuned:act")
+    reads.watch()
+    with closing(make_simulators(run.plan.spec.environment, 1)) as simulators:
+        simulators.reset(0)
+    record_training(run)
+    trained = complete_record({"uid": "uid-1"}, folder)
+    assert describe_edit(trained, run.plan.spec.environment.corrected) == ""
+    file.write_text("600")
+    assert "its data gain1 changed" in describe_edit(trained, run.plan.spec.environment.corrected)
 
 
 def test_a_controllers_log_is_no_change(install):

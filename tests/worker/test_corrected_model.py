@@ -1,5 +1,7 @@
 """`gala.load` and `gala export` of a policy that corrects a controller."""
 
+import shutil
+
 import numpy as np
 import onnxruntime
 import pytest
@@ -11,7 +13,7 @@ from safetensors import safe_open
 
 import gala
 from controlled_plants import DictOven, Oven
-from corrected_run import make_run
+from corrected_run import make_run, record_training
 from gala.errors import GalaError, UsageError
 from gala_worker import export
 from gala_worker.checkpointing.model_file import load_pretrained
@@ -52,6 +54,7 @@ def play_as_in_training(run):
 )
 def test_a_loaded_model_acts_as_in_the_training(tmp_path, controller, plant, fields):
     run, env = make_run(tmp_path, controller, plant.__name__, **fields), plant()
+    record_training(run)
     expected, model, powers = play_as_in_training(run), load(run.file, env), []
     assert (model.observation_space, model.action_space) == (env.observation_space, env.action_space)
     for seed in (3, None):
@@ -121,6 +124,7 @@ def test_an_onnx_model_corrects_short_integers(tmp_path, monkeypatch, dtype):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(Oven, "action_space", Box(0, 2000, (1,), dtype))
     run = make_run(tmp_path, "proportional", kwargs={"gain": 2000})
+    shutil.copytree(run.file.parent, "final")
     assert export.main([".", "oven.onnx", "--trained"]) == 0
     observations = np.linspace(-0.5, 1, 7, dtype=np.float32)[:, None]
     inputs = {"observation": observations, "controller_action": (1000 + 2000 * observations).astype(dtype)}

@@ -83,7 +83,7 @@ def test_a_stack_is_not_corrected_until_the_reading_has_left_it(tmp_path):
 
 @pytest.mark.parametrize("is_resumed", [False, True])
 def test_a_model_without_a_record_hands_over_on_a_missing_reading(tmp_path, is_resumed):
-    run = make_run(tmp_path, **STEADY)
+    run = make_run(tmp_path, **STEADY | {"policy": {"normalizeObservations": False}})
     record_training(run, is_recorded=False)
     if is_resumed:
         record_training(run)

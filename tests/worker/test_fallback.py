@@ -186,7 +186,7 @@ def test_a_correction_of_an_earlier_release_acts_only_if_its_card_says_better(tm
     run = make_biased(tmp_path, -0.2)
     card, file = finalize.finalize(tmp_path), tmp_path / "final/model.safetensors"
     model = model_file.read_model(file)
-    del model.record["judgement"], model.record["correction"]["ranges"], card["controller"]["delivered"]
+    del model.record["judgement"], card["controller"]["delivered"]
     model_file.save_model(file, model, run.plan.spec)
     card["controller"]["verdict"], card["sha256"] = verdict, model_card.hash_model(file)
     file.with_name("card.json").write_text(json.dumps(card))
@@ -196,3 +196,11 @@ def test_a_correction_of_an_earlier_release_acts_only_if_its_card_says_better(tm
         else:
             load_controller(path, verdict)
     load_controller(shutil.copy(file, tmp_path / "alone.safetensors"), "it has no verdict")
+
+
+def test_one_with_neither_ranges_nor_statistics_of_its_readings_is_the_controller(tmp_path):
+    run = make_biased(tmp_path, -0.2)
+    assert finalize.finalize(tmp_path)["controller"]["verdict"] == "better"
+    model = model_file.read_model(tmp_path / "final/model.safetensors")
+    del model.record["correction"]["ranges"]
+    load_controller(model_file.save_model(tmp_path / "earlier.safetensors", model, run.plan.spec), "no record of its")

@@ -177,10 +177,10 @@ def test_a_model_has_todays_format_and_plays(save, actions, policy):
     assert gala.load(path, env).predict([0, 0, 0])[0] in actions
 
 
-def test_actions_that_cannot_be_matched_by_key_get_a_warning(save):
+def test_actions_that_cannot_be_matched_by_key_are_refused(save):
     path, env = save(VECTOR, BOAT)
     renamed = spaces.Dict(sail=spaces.Discrete(3), oar=spaces.Discrete(3))
-    with pytest.warns(UserWarning, match="actions are not those.*rudder.*oar"):
+    with pytest.raises(CheckpointError, match=r"actions are not those.*rudder.*oar"):
         gala.load(path, SimpleNamespace(observation_space=VECTOR, action_space=renamed))
     path.write_bytes(path.read_bytes().replace(b'"actions"', b'"unknown"'))
     with pytest.warns(UserWarning, match="does not record the order"):

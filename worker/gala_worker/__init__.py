@@ -2,6 +2,6 @@
 
 import sys
 
-from gala_worker.pickled_modules import MovedModules
+from gala_worker.old_pickles import MovedModules
 
 sys.meta_path.append(MovedModules())

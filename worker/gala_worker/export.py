@@ -41,42 +41,52 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool, trained: bool = False) -> None:
     with exit_on_ctrl_c():
-        from gala_worker.environments.creation.control.correction import restore_spaces
+        from gala.api.loading import build_import_environment
+        from gala_worker.environments.spaces.adapters import SpaceAdapter
         from gala_worker.environments.spaces.layout import reorder
-        from gala_worker.evaluation.evaluators import Player, require_policy
-        from gala_worker.evaluation.models.standing import describe_for_export
-        from gala_worker.evaluation.spaces_probe import get_simulator_spaces
+        from gala_worker.evaluation.evaluators import ParameterTarget, require_policy
+        from gala_worker.evaluation.models import loading
+        from gala_worker.evaluation.models.standing import decide, describe_edit, describe_for_export
+        from gala_worker.inference.spaces import add_correction, compare_spaces, find_own_spaces
         from gala_worker.model import actor, onnx_export
-        from gala_worker.players import enter_code_folder, load_best, load_newest, open_plan
+        from gala_worker.model.flat import FlatState
+        from gala_worker.model.policy import make_run_policy
         from gala_worker.system import files
     files.check_file(file, str(file), [".onnx"])
     require_extra("export", "gala export")
     target = file.absolute()  # an environment may change the working directory
-    plan = open_plan(run_dir)
-    enter_code_folder()
+    spec = (plan := loading.open_plan(run_dir)).spec
+    loading.enter_code_folder()
     require_policy(plan, "gala export")
-    with Player(plan.spec, episodes=1) as evaluator:
-        source = (load_best if best else load_newest)(evaluator, run_dir, plan, trained=trained)
-        actions = reorder(evaluator.simulators.environment_action_space, plan.spec.environment.key_order[1])
-        spaces = evaluator.simulators.observation_space, actions
-        policy, observed = evaluator.policy, spaces[0]
-        if has_critic := plan.spec.policy.critic is not None:
-            policy, observed = actor.extract_actor(policy, plan.spec, observed, evaluator.simulators.action_space)
-        own = get_simulator_spaces(evaluator.simulators)
-        reach = controller.reach if (controller := plan.spec.environment.corrected) else None
-        model = onnx_export.make_onnx(
-            policy, observed, spaces[1], per_key=per_key, with_value=not has_critic, reach=reach
-        )
-    if standing := source.standing:
+    path, stored = loading.read_any_model(run_dir)
+    own = find_own_spaces(spec, stored.description if stored else None, build_import_environment())
+    *spaces, has_masks = add_correction(spec, own)
+    adapter = SpaceAdapter.for_run(spec.environment, *spaces, masked=has_masks, raw=spec.policy.needs_raw_rows)
+    policy, observed = (
+        make_run_policy(spec, adapter.observation_space, adapter.action_space).eval(),
+        adapter.observation_space,
+    )
+    parameters = ParameterTarget(FlatState(policy, policy.gossiped_buffers()))
+    source = (loading.load_best if best else loading.load_newest)(parameters, run_dir, plan, trained=trained)
+    compare_spaces(path, stored, parameters.schema.description, None)
+    standing, reach, words = None, None, source.words
+    if controller := spec.environment.corrected:
+        standing = decide(source.record, describe_edit(source.record, controller), policy, "--trained", trained=trained)
+        reach, words = controller.reach, words + " (the controller itself)" * standing.guard.blocks_all
+    if has_critic := spec.policy.critic is not None:
+        policy, observed = actor.extract_actor(policy, spec, observed, adapter.action_space)
+    actions = reorder(spaces[1], spec.environment.key_order[1])
+    model = onnx_export.make_onnx(policy, observed, actions, per_key=per_key, with_value=not has_critic, reach=reach)
+    if standing:
         sys.stderr.writelines(f"warning: {each}\n" for each in standing.warnings)
         model.metadata_props.update(describe_for_export(source.record, standing))
     model.metadata_props.update(
         {
             "run": plan.run_name,
             "environment": plan.spec.environment.id,
-            "model": source.words,
+            "model": words,
             "steps": str(source.steps),
-            "actions": str(spaces[1] if reach is None else restore_spaces(own.observation)[1]),
+            "actions": str(actions if reach is None else own.action),
             "gala": installed_version(),
         }
     )
@@ -84,7 +94,7 @@ def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool, trained: bo
         atomic.replace(target, onnx_export.to_bytes(model))
     except OSError as error:
         raise UsageError(f"{file}: cannot be written: {error.strerror}") from error
-    sys.stdout.write(f"{file}: {plan.spec.environment.id}, {source.words}\n")
+    sys.stdout.write(f"{file}: {plan.spec.environment.id}, {words}\n")
     sys.stdout.writelines([f"  {standing.words}\n"] if standing and not standing.guard.blocks_all else [])
     for value in model.graph.inputs:
         sys.stdout.write(f"  takes {_described(value)}\n{textwrap.indent(value.doc_string or '', '    ')}\n")

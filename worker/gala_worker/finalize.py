@@ -113,7 +113,6 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
     if training := mishaps.add_up([*map(read_last_train_record, files)]):
         card[comparison.TRAINING] = training
     is_suspicious = _add_restarts(card, files, plan)
-    of_training += servers.check_learners(read_records(file, "event") for file in files)
     # A status has room for only the first of the card's notices, which must include those of the final evaluation.
     notices = select_notices(of_training, MAX_NOTICES // 2)
     _set_notices(card, [*notices, *of_training])
@@ -136,6 +135,8 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
     line = {"event": "playing", "words": "final model: looking for the cause of the simulator's failures"}
     on_progress = throttle(PROGRESS_SECONDS, lambda update: progress(line))
     error = _check_frozen_weights(models, tensors)
+    if not plan.spec.may_share_servers:
+        error = error or servers.check_learners(read_records(file, "event") for file in files)
     if is_suspicious and do_actions_cause_failures(plan.spec, tensors, evaluation_seed(plan), on_progress):
         error = f"{ACTIONS_AT_FAULT}; {REMEDY}, and raise spec.totalSteps"
     if error:

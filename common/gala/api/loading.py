@@ -44,17 +44,20 @@ class Model(Protocol):
         """
 
 
-def load(path: str | os.PathLike[str], env: Any = None, *, best: bool = False, trained: bool = False) -> Model:
+def load(
+    path: str | os.PathLike[str], env: Any = None, *, best: bool = False, trained: bool = False, controller: Any = None
+) -> Model:
     """Load a trained policy from a run's folder or from a model file, on this machine or in object storage.
 
     Like `gala evaluate`, this runs the code that the run names, so load only what you trust.
 
     Args:
         path: a run's folder, its name under runs/, a model.safetensors, or the storage URI of a run or a model.
-        env: a Gymnasium environment or vector environment with the spaces of the run's. Without it, the run's
-            environment is created once, in a subprocess, to read them.
+        env: a Gymnasium environment or vector environment with the spaces of the run's. The model records them, so it
+            needs none. For that of an earlier release, the run's environment is created once, in a subprocess.
         best: for a run's folder, load the best intermediate model instead of the last one.
         trained: let a trained correction act, although it has not got the verdict `better` with this controller.
+        controller: a correction's controller, in place of one that cannot be rebuilt. It gets the run's kwargs.
 
     Raises:
         GalaError: there is no usable model at `path`, or its environment or network cannot be created.
@@ -69,7 +72,7 @@ def load(path: str | os.PathLike[str], env: Any = None, *, best: bool = False, t
         try:
             with code_file.use_new_copies():
                 model: Model = load_predictor(
-                    local, env, best=best, trained=trained, environment=build_import_environment()
+                    local, env, best=best, trained=trained, environment=build_import_environment(), given=controller
                 )
         except CheckpointError as error:  # the user knows a stored run by its URI
             if is_stored:

@@ -109,3 +109,16 @@ def import_and_describe(names: Sequence[str]) -> dict[str, dict[str, str]]:
         with suppress(Exception, SystemExit):
             importlib.import_module(name)
     return {name: describe_module(sys.modules[name]) for name in names if name in sys.modules}
+
+
+def list_own_state(earlier: Mapping[str, Mapping[str, str]], spec: Any) -> list[str]:
+    """Return the names of what differs from an `earlier` import, or changes at a run's start. For a new process."""
+    imported = import_and_describe([*earlier])
+    with suppress(Exception, SystemExit):  # the learners report a failure
+        from gala_worker.evaluation.spaces_probe import try_run  # .importlinter allows this one
+
+        try_run(spec)
+    pairs = [(earlier[name], new) for each in (imported, import_and_describe([*earlier])) for name, new in each.items()]
+    changed = [(path, path in old) for old, new in pairs for path in {*old, *new} if old.get(path) != new.get(path)]
+    # A new entry makes a mapping a cache, whose keys may differ in each process.
+    return [path if is_known else path.partition("[")[0] for path, is_known in changed]

@@ -1,4 +1,4 @@
-"""The renewal of a finished run's code.pkl after an upgrade of Python, whose bytecode differs."""
+"""The renewal of a finished run's code.pkl after an upgrade of Python, if it is of format 1, which holds bytecode."""
 
 import math
 import shutil
@@ -10,23 +10,22 @@ from gala.api.evaluating import evaluate
 from gala.api.progress_callback import warn
 from gala.api.runs import TrainingRun
 from gala.errors import UsageError
-from gala.pickled.code_file import FILE, read_python
+from gala.pickled.code_file import FILE, PYTHON, read_python
 from gala.support import atomic
 
 
 def renew_code(run: TrainingRun, files: Mapping[str, bytes]) -> bool:
     """Replace a file of another Python by the script's, and return whether there was one.
 
-    Bytecode of two versions cannot be compared, so the script's classes must give the run's final score again.
+    That bytecode cannot be compared, so the script's classes must give the run's final score again.
 
     Raises: UsageError if they do not; GalaError; OSError.
     """
     stored = file.read_bytes() if (file := run.path / FILE).is_file() else b""
-    old, new = read_python(stored), read_python(files.get(FILE, b""))
-    if not old or new in ("", old):
+    if (old := read_python(stored)) in ("", PYTHON) or FILE not in files:
         return False
     atomic.replace(kept := file.with_stem(f"code-{old}"), stored, private=True)
-    atomic.replace(offered := file.with_stem(f"code-{new}"), files[FILE], private=True)
+    atomic.replace(offered := file.with_stem(f"code-{PYTHON}"), files[FILE], private=True)
     with TemporaryDirectory() as folder:
         trial = shutil.copytree(run.path, Path(folder, "run"), ignore=shutil.ignore_patterns("learner-*"))
         shutil.copy(offered, trial / FILE)

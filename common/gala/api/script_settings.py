@@ -3,8 +3,8 @@
 The learners are separate programs that import these modules anew, so they would silently train on something else. A
 subprocess therefore imports the modules as they do, and its `module_state` is compared with this process's.
 
-The differences are reported, not carried over: they also include state that must stay in its process, such as a flag
-that says that a simulator is connected.
+A difference is refused, since it cannot be carried over: it may be state that must stay in its process, such as a flag
+that says that a simulator is connected. What each import or a new simulator changes, such as a counter, is no setting.
 """
 
 from __future__ import annotations
@@ -15,16 +15,17 @@ import re
 import sys
 import sysconfig
 import tempfile
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from types import ModuleType
-from typing import Final
+from typing import Any, Final
 
 from gala import names
 from gala.api import module_state
 from gala.api.loading import build_import_environment
 from gala.code import modules
+from gala.errors import UsageError
 from gala.pickled import code_file
 from gala.processes.child import Child
 from gala.spec import RunSpec
@@ -36,22 +37,38 @@ _SCALAR: Final = re.compile(r"None|True|False|-?[\d.]{1,12}(e[-+]\d+)?")
 _VARIABLE: Final = re.compile(r"""(?:\benviron(?:\.get)?[\[(]|\bgetenv\()\s*["'](\w+)["']""")
 
 
-def list_lost_settings(spec: RunSpec, files: Mapping[str, bytes], *, in_cluster: bool = False) -> list[str]:
-    """Return warnings about this process's settings that the run's learners will not have.
+def check_settings(spec: RunSpec, files: Mapping[str, bytes], *, in_cluster: bool = False) -> list[str]:
+    """Refuse this process's settings that the run's learners will not have, and return warnings about doubtful ones.
 
     Args:
         files: the files for the run's folder, among them the pickled classes.
         in_cluster: the learners do not inherit this process's environment variables either.
+
+    Raises:
+        UsageError: there is such a setting.
     """
     found = _find_modules(spec, files)
     warnings = []
-    if changes := _list_changes(found):
-        more = f" and {len(changes) - MAX_SHOWN} more" if len(changes) > MAX_SHOWN else ""
-        warnings.append(
+    fresh = (found and _ask_fresh({}, module_state.import_and_describe, sorted(found))) or {}
+    if changes := _list_changes(found, fresh):
+        state = _ask_fresh(files, module_state.list_own_state, fresh, spec) or ()
+        settings = [
+            text
+            for path, text in changes.items()
+            if not any(path == each or path.startswith((f"{each}.", f"{each}[")) for each in state)
+        ]
+        shown = settings or [*changes.values()]
+        more = f" and {len(shown) - MAX_SHOWN} more" if len(shown) > MAX_SHOWN else ""
+        message = (
             f"the learners import your modules anew, and will not see what this program has changed in them: "
-            f"{', '.join(changes[:MAX_SHOWN])}{more}; pass settings in the kwargs of the environment, wrapper, policy "
+            f"{', '.join(shown[:MAX_SHOWN])}{more}; pass settings in the kwargs of the environment, wrapper, policy "
             "or callback, or make them inside the function that creates it"
         )
+        if settings:
+            raise UsageError(
+                f"{message}; if these are no settings, restore them, or call importlib.reload on the module"
+            )
+        warnings.append(message)
     if in_cluster and (variables := _list_variables(found.values()) - {each.name for each in spec.worker.env}):
         warnings.append(
             f"your modules read {', '.join(sorted(variables))} from this program's environment, which pods do not "
@@ -103,27 +120,27 @@ def _is_installed(file: str) -> bool:
     return bool({"site-packages", "dist-packages"} & {*path.parts}) or path.is_relative_to(sysconfig.get_path("stdlib"))
 
 
-def _list_changes(found: Mapping[str, ModuleType]) -> list[str]:
-    """Return the names of the settings that differ after a new import, with their values if they are numbers."""
-    fresh = _read_fresh_state(sorted(found)) if found else {}
-    changes = []
+def _list_changes(found: Mapping[str, ModuleType], fresh: Mapping[str, Mapping[str, str]]) -> dict[str, str]:
+    """Return by name the settings that differ after a new import, each with its values if they are numbers."""
+    changes = {}
     for name in sorted(found.keys() & fresh.keys()):
         here, there = module_state.describe_module(found[name]), fresh[name]
         for path in sorted(path for path in {*here, *there} if here.get(path) != there.get(path)):
             values = here.get(path, ""), there.get(path, "")
             is_shown = all(_SCALAR.fullmatch(value) for value in values)
-            changes.append(f"{path} ({values[0]} here, {values[1]} for them)" if is_shown else path)
+            changes[path] = f"{path} ({values[0]} here, {values[1]} for them)" if is_shown else path
     return changes
 
 
-def _read_fresh_state(module_names: list[str]) -> dict[str, dict[str, str]]:
-    """Return the state of each module that a new process can import. The learners report the others."""
+def _ask_fresh(files: Mapping[str, bytes], function: Callable[..., Any], *arguments: object) -> Any:
+    """Return a function's result in a new process; None if that fails, which the learners then report."""
     with tempfile.TemporaryDirectory(prefix="gala-settings-") as folder, suppress(OSError):
+        for name, content in files.items():
+            Path(folder, name).write_bytes(content)
         # With this variable, a module that calls `gala.train` when it is imported starts no run.
         variables = {**os.environ, **build_import_environment(), names.ENV_OUTPUT_DIR: folder}
-        describe = module_state.import_and_describe
-        return Child.call(describe, module_names, timeout_seconds=IMPORT_SECONDS, variables=variables, is_quiet=True)
-    return {}
+        return Child.call(function, *arguments, timeout_seconds=IMPORT_SECONDS, variables=variables, is_quiet=True)
+    return None
 
 
 def _list_variables(found: Iterable[ModuleType]) -> set[str]:

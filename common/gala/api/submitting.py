@@ -19,7 +19,7 @@ from gala import names, spec
 from gala.api.documents import build_document
 from gala.api.progress_callback import prepare_callback, warn
 from gala.api.runs import TrainingRun
-from gala.api.script_settings import list_lost_settings
+from gala.api.script_settings import check_settings
 from gala.display.console import print_line
 from gala.errors import NotFoundError, RunError, SpecError, UsageError, require_extra
 from gala.remote import code, fetch, logs, watch
@@ -207,7 +207,7 @@ def submit(
     if built.credentials:
         raise SpecError(built.credentials)
     document = prepare_document(built.data)
-    for warning in list_lost_settings(spec.parse(document).spec, built.files, in_cluster=True):
+    for warning in check_settings(spec.parse(document).spec, built.files, in_cluster=True):
         warn(warning)
     bundle = code.pack_document(document, _find_origin(source, document), built.files)
     cluster = _connect(kubeconfig, context, namespace or get_namespace(document))

@@ -19,7 +19,7 @@ from gala.api.loading import build_import_environment
 from gala.api.progress_callback import prepare_callback, warn
 from gala.api.renewal import renew_code
 from gala.api.runs import TrainingRun
-from gala.api.script_settings import list_lost_settings
+from gala.api.script_settings import check_settings
 from gala.display.console import create_console, print_line
 from gala.errors import (
     FinishedError,
@@ -109,7 +109,7 @@ def train(
         raise UsageError(
             f"run {run.metadata.name} is already running in {directory.path}; stop it, or use another name"
         )
-    for warning in list_lost_settings(run.spec, document.files):
+    for warning in check_settings(run.spec, document.files):
         warn(warning)
     try:
         with code_file.use_originals(document.objects if debug else {}):

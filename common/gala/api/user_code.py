@@ -19,6 +19,8 @@ from typing import Any, Final
 
 from gala.errors import Problem, SpecError, describe_exception
 from gala.pickled import code_file
+from gala.pickled._sources import MissingSource
+from gala.spec.base import Thousands
 from gala.spec.credentials import find_credentials
 from gala.spec.parsing import loader
 from gala.spec.parsing.spellings import PythonSpelling
@@ -88,6 +90,10 @@ class UserCode:
             return {}
         try:
             return {code_file.FILE: code_file.pack(list(self._groups.values()), by_value=self._modules)}
+        except MissingSource as error:
+            path = " or ".join(f"spec.{section}" for section in self._groups)
+            remedy = "define it in a file or in a notebook's cell, and run that again after an edit"
+            raise SpecError([Problem(path=path, message=f"cannot be stored: {error}", remedy=remedy)]) from error
         except Exception as error:  # pickling calls the user's __reduce__ and __getstate__
             held = ", ".join(name for group in self._groups.values() for name in group)
             problem = Problem(
@@ -157,7 +163,7 @@ def _is_json(value: object, depth: int = 0) -> bool:
         return all(type(key) is str and _is_json(item, depth + 1) for key, item in value.items())
     if type(value) is list:
         return len(value) <= _MAX_ITEMS and all(_is_json(item, depth + 1) for item in value)
-    if type(value) is float:
+    if type(value) is float or type(value) is Thousands:
         return math.isfinite(value)
     return value is None or type(value) in (str, PythonSpelling, int, bool)
 

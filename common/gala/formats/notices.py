@@ -43,8 +43,6 @@ class Kind(enum.StrEnum):
     SUCCESS_AVOIDED = "SuccessAvoided"
     WORSE_THAN_CONTROLLER = "WorseThanController"
     COMPARISON_INCOMPLETE = "ComparisonIncomplete"
-    # The network
-    STORED_MODEL_DIFFERS = "StoredModelDiffers"
     # The batch
     BATCH_NOT_FILLED = "BatchNotFilled"
     # The ring
@@ -67,7 +65,6 @@ class Kind(enum.StrEnum):
     SIMULATOR_HUNG = "SimulatorHung"
     UNDECLARED_CALL = "UndeclaredCall"
     CALLS_AFTER_RESTART = "CallsAfterRestart"
-    SHARED_SERVER = "SimulatorsShareServer"
     ENVIRONMENT_ON_GPU = "EnvironmentOnGPU"
     GPU_NOT_NEEDED = "GPUNotNeeded"
     BREAKPOINT_SKIPPED = "BreakpointSkipped"

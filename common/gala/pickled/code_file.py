@@ -1,7 +1,8 @@
 """code.pkl: classes and functions that a run needs and that no other process can import, such as a notebook's.
 
 `gala.train` pickles them by value into the run's folder, and the spec names them `gala.pickled:Name`. The file is one
-line, `gala-code/1 Python 3.14`, followed by a pickled list of (names, pickled dict of objects). Reading it runs code.
+line, `gala-code/2`, followed by a pickled list of (names, pickled dict of objects), whose code is source. Reading it
+runs code. Format 1 has bytecode, and the version of Python in that line.
 """
 
 from __future__ import annotations
@@ -22,27 +23,32 @@ import weakref
 from annotationlib import Format, ForwardRef, get_annotations
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextvars import ContextVar
+from multiprocessing.reduction import ForkingPickler
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
 from gala import names
 from gala.errors import SimulatorError, describe_exception
+from gala.pickled._dataclasses import reduce_members
 from gala.pickled._originals import ORIGINALS, Copy, PinnedGlobals, share
+from gala.pickled._sources import MissingSource, build_code, find_source
 from gala.support.safe_json import at
 
 FILE: Final = "code.pkl"
 MODULE: Final = "gala.pickled"
-FORMAT: Final = "gala-code/1"
+FORMAT: Final = "gala-code/2"
 ENV_CODE_FILE: Final = "GALA_CODE_FILE"
 """The file for processes that a launcher has not started, such as `gala evaluate` and its subprocesses."""
 ENV_CODE_DIRECTORY: Final = "GALA_CODE_DIR"
 """The folder of the run's bundle (`gala.code`), which brings the file to a pod."""
-_PYTHON: Final = f"Python {sys.version_info.major}.{sys.version_info.minor}"
+PYTHON: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
 _originals: dict[str, object] = {}
-_source_files = weakref.WeakKeyDictionary[CodeType, str]()
-"""Those of the code that this process has pickled. cloudpickle drops them, and `inspect.getsource` needs them."""
-_own_copies = ContextVar[tuple[str, Callable[[bytes, str], dict[str, object]]]]("own_copies")
+_places = weakref.WeakKeyDictionary[Any, tuple[str, int]]()
+"""For each copied class and function, a name in its group and its number there."""
+_Group = tuple[dict[str, object], list[object]]
+"""The objects by name, and all classes and functions in the order of their creation."""
+_own_copies = ContextVar[tuple[str, Callable[[bytes, str], _Group]]]("own_copies")
 
 
 def pack(groups: Sequence[Mapping[str, object]], by_value: Collection[ModuleType] = ()) -> bytes:
@@ -50,6 +56,9 @@ def pack(groups: Sequence[Mapping[str, object]], by_value: Collection[ModuleType
 
     Args:
         by_value: modules that the learners cannot import, besides `__main__`.
+
+    Raises:
+        MissingSource: or whatever the objects raise when they are pickled.
     """
     import cloudpickle
 
@@ -58,8 +67,8 @@ def pack(groups: Sequence[Mapping[str, object]], by_value: Collection[ModuleType
             if module.__name__ not in cloudpickle.cloudpickle.list_registry_pickle_by_value():
                 cloudpickle.register_pickle_by_value(module)
                 stack.callback(cloudpickle.unregister_pickle_by_value, module)
-        pickled = [(list(group), _dump(dict(group), (), None)[0]) for group in groups if group]
-    return f"{FORMAT} {_PYTHON}\n".encode() + pickle.dumps(pickled)
+        pickled = [(list(group), _dump(dict(group), (), None, is_strict=True)[1]) for group in groups if group]
+    return f"{FORMAT}\n".encode() + pickle.dumps(pickled)
 
 
 def list_groups(content: bytes) -> list[bytes]:
@@ -68,9 +77,14 @@ def list_groups(content: bytes) -> list[bytes]:
 
 
 def read_python(content: bytes) -> str:
-    """Return the version of Python that a file's content is for, such as `3.14`; "" if it has no such header."""
-    found = re.match(rf"{FORMAT} Python ([\d.]+)\n".encode(), content)
+    """Return the version of Python that a file's content is for, such as `3.14`; "" if it is not of format 1."""
+    found = re.match(rb"gala-code/1 Python ([\d.]+)\n", content)
     return found[1].decode() if found else ""
+
+
+def is_for_another_python() -> bool:
+    """Return whether the current run's file holds bytecode that this Python cannot run."""
+    return (file := find_file()) is not None and read_python(_read(file)) not in ("", PYTHON)
 
 
 def is_needed(document: Mapping[str, Any]) -> bool:
@@ -129,19 +143,44 @@ def find_object(name: str) -> object | None:
     """
     if name in _originals and names.ENV_OUTPUT_DIR in os.environ:
         return _originals[name]
+    group = _find_group(name)
+    return None if group is None else group[0][name]
+
+
+def find_without_code(name: str) -> object | None:
+    """Return an object whose functions do nothing, from a file of any Python; None if that fails."""
+    with contextlib.suppress(Exception):  # unpickling imports the user's modules
+        groups = pickle.loads(_read(find_file() or Path(FILE)).partition(b"\n")[2])
+        return next(_CodelessUnpickler(it, uuid.uuid4().hex, {}).load()[name] for held, it in groups if name in held)  # type: ignore[no-any-return]
+    return None
+
+
+def _find_group(name: str) -> _Group | None:
     if (file := find_file()) is None:
         return None
-    header, _, content = _read(file).partition(b"\n")
-    stored_format, _, python = header.decode(errors="replace").partition(" ")
-    if stored_format != FORMAT:
+    header, _, content = (whole := _read(file)).partition(b"\n")
+    if python := read_python(whole):
+        _check_python(
+            file, python, "repeat the run's gala.train with its name under this Python, which renews the file"
+        )
+    elif header != FORMAT.encode():
         raise SimulatorError(f"{file} is damaged or from a newer GALA: it does not begin with {FORMAT}")
-    _check_python(file, python, "repeat the run's gala.train with its name under this Python, which renews the file")
     try:
         suffix, unpickle = _own_copies.get((hashlib.sha256(content).hexdigest(), _unpickle))
-        return next((unpickle(group, suffix)[name] for held, group in pickle.loads(content) if name in held), None)
+        return next((unpickle(group, suffix) for held, group in pickle.loads(content) if name in held), None)
     except Exception as error:  # unpickling imports the user's modules
         remedy = "; install it, or add its folder to PYTHONPATH" if isinstance(error, ModuleNotFoundError) else ""
         raise SimulatorError(f"{name} cannot be loaded from {file}: {describe_exception(error)}{remedy}") from error
+
+
+def _reduce_for_child(pickler: object, each: object) -> Any:
+    """Name a copy by its place in the file. A process that a simulator starts would look for it in `__main__`."""
+    is_copy = isinstance(each, type | FunctionType) and each in _places
+    return (_find_copy, _places[each]) if is_copy else NotImplemented
+
+
+def _find_copy(name: str, number: int) -> object:
+    return (_find_group(name) or ({}, []))[1][number]
 
 
 @contextlib.contextmanager
@@ -161,22 +200,30 @@ def reduce_with_code(target: object, data: type, pinned: PinnedGlobals | None = 
         data: the type of the objects that are left to the caller's pickler, such as tensors.
         pinned: values for the functions' globals, in place of the present ones.
     """
-    return restore_with_code, (_PYTHON, *_dump(target, data, pinned))
+    return restore_with_code, _dump(target, data, pinned)
 
 
-def _dump(target: object, data: type | tuple[()], pinned: PinnedGlobals | None) -> tuple[bytes, dict[int, object]]:
-    """Return the pickle, and by their ids the objects that it leaves out. See `reduce_with_code`."""
+def _dump(
+    target: object, data: type | tuple[()], pinned: PinnedGlobals | None, *, is_strict: bool = False
+) -> tuple[str, bytes, dict[int, object]]:
+    """Return the arguments of `restore_with_code`. Unless it `is_strict`, code without a source stays bytecode."""
     import cloudpickle
 
     outside: dict[int, object] = {}
+    python = ""
 
     class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
         def persistent_id(self, each: object) -> int | None:
             return id(outside.setdefault(id(each), each)) if isinstance(each, data) else None
 
         def reducer_override(self, each: object) -> Any:
+            nonlocal python
             if isinstance(each, CodeType):
-                _source_files[each] = each.co_filename
+                with contextlib.suppress(*[] if is_strict else [MissingSource]):  # as in a run of format 1
+                    return build_code, tuple(find_source(each))
+                python = f"Python {PYTHON}"
+            if isinstance(each, FunctionType) and each.__code__.co_name == "__annotate__":  # the compiler's
+                return type(None), ()
             if isinstance(each, enum.Enum) and each._name_ in type(each).__members__:
                 return operator.getitem, (type(each), each._name_)  # the copy of its value may not equal that value
             if isinstance(each, ForwardRef):  # as the type of a dataclass's field, it holds all of the script's globals
@@ -186,29 +233,44 @@ def _dump(target: object, data: type | tuple[()], pinned: PinnedGlobals | None) 
             except NameError:  # cloudpickle evaluates annotations, which may name what only a type checker imports
                 each.__annotations__ = get_annotations(each, format=Format.STRING)
                 reduced = super().reducer_override(each)
+            if isinstance(each, type) and reduced is not NotImplemented and len(reduced) > 2:
+                reduced[2][0].update(reduce_members(each) | _read_annotations(each))
             if pinned and isinstance(each, FunctionType) and reduced is not NotImplemented:
                 reduced[2][1]["__globals__"].update(pinned.select(each))
             return reduced
 
     Pickler(file := io.BytesIO()).dump(target)
-    return file.getvalue(), outside
+    return python, file.getvalue(), outside
+
+
+def _read_annotations(kind: type) -> dict[str, object]:
+    """Return them as a member of the class. Python evaluates them on demand, with a function that cloudpickle drops."""
+    try:
+        found = get_annotations(kind)
+    except NameError:
+        found = get_annotations(kind, format=Format.STRING)
+    return {"__annotations__": found} if found else {}
 
 
 def restore_with_code(python: str, content: bytes, outside: Mapping[int, object]) -> object:
     """Undo `reduce_with_code`. Users' pickles name this function. Raises: SimulatorError."""
-    _check_python("the pickled model", python, "load the model from its run with gala.load")
+    if python:
+        _check_python("the pickled model", python.removeprefix("Python "), "load the model from its run with gala.load")
     return _Unpickler(content, uuid.uuid4().hex, outside).load()
 
 
 def _check_python(source: object, python: str, remedy: str) -> None:
-    if python != _PYTHON:  # bytecode of another version can crash the interpreter
-        raise SimulatorError(f"{source} holds code for {python[:20]}, and this is {_PYTHON}; {remedy}")
+    if python != PYTHON:  # bytecode of another version can crash the interpreter
+        raise SimulatorError(f"{source} holds code for Python {python[:20]}, and this is {PYTHON}; {remedy}")
 
 
 @functools.lru_cache(maxsize=4)
-def _unpickle(group: bytes, suffix: str) -> dict[str, object]:
+def _unpickle(group: bytes, suffix: str) -> _Group:
     """Unpickle a group once, so that all simulators of a process share its classes and globals, as with a module."""
-    return dict(_Unpickler(group, suffix, {}).load())
+    objects = dict((unpickler := _Unpickler(group, suffix, {})).load())
+    _places.update({each: (min(objects), number) for number, each in enumerate(unpickler.made)})
+    ForkingPickler.reducer_override = _reduce_for_child  # type: ignore[method-assign]
+    return objects, unpickler.made
 
 
 class _Unpickler(pickle.Unpickler):
@@ -222,7 +284,7 @@ class _Unpickler(pickle.Unpickler):
         from cloudpickle.cloudpickle import _DYNAMIC_CLASS_TRACKER_BY_ID as tracked  # noqa: N811 -- it changes
 
         super().__init__(io.BytesIO(content))
-        self._suffix, self._outside = suffix, outside
+        self._suffix, self._outside, self.made = suffix, outside, list[object]()
         self._known = {key: kind for key, kind in dict(tracked).items() if "-" not in key and key.encode() in content}
         self._shared = [held for kind in self._known.values() if issubclass(kind, enum.Enum) for held in share(kind)]
         self._shared += [kind for kind in self._known.values() if issubclass(kind, BaseException)]
@@ -233,10 +295,11 @@ class _Unpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
         found = super().find_class(module, name)
         known, shared, suffix = self._known, self._shared, self._suffix  # a cycle through the memo is never collected
+        note = functools.partial(_note_result, self.made)
         if (module, name) == ("torch.storage", "_load_from_bytes"):
             return functools.partial(_load_storage, found)
         if module.startswith("cloudpickle") and name == "_make_function":
-            return lambda code, *rest: found(code.replace(co_filename=_source_files.get(code, code.co_filename)), *rest)
+            return functools.partial(note, found)
         if module.startswith("cloudpickle") and name == "_class_setstate":
             return lambda made, state: made if made in shared else found(made, state)
         if not module.startswith("cloudpickle") or name not in ("_make_skeleton_class", "_make_skeleton_enum"):
@@ -257,7 +320,20 @@ class _Unpickler(pickle.Unpickler):
             ORIGINALS[made] = original
             return made
 
-        return make_class
+        return functools.partial(note, make_class)
+
+
+def _note_result(made: list[object], function: Callable[..., object], *arguments: Any) -> object:
+    made.append(function(*arguments))
+    return made[-1]
+
+
+class _CodelessUnpickler(_Unpickler):
+    def find_class(self, module: str, name: str) -> Any:
+        found = super().find_class(module, name)
+        if name == "_builtin_type":
+            return lambda kind: (lambda *_: None) if kind == "CodeType" else found(kind)
+        return (lambda *_: lambda *_, **__: None) if name in ("_make_function", "_function_setstate") else found
 
 
 def _load_storage(load: Callable[[bytes], object], content: bytes) -> object:

@@ -92,7 +92,13 @@ PATTERN_MESSAGES: Final[Mapping[str, str]] = {
 """The error message for a value that does not match each pattern."""
 
 
+class Thousands(float):
+    """A number such as 3.000, which is 3000 in many countries."""
+
+
 def _to_int_if_integral(value: object) -> object:
+    if isinstance(value, Thousands):
+        raise PydanticCustomError("thousands", "{n}.000 may mean {n} or {n}000", {"n": int(value)})
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 

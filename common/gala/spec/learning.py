@@ -210,9 +210,8 @@ class Hyperparameters(Section):
     )
     drop_stale_steps: Switch | None = Field(
         default=None,
-        description="GALA-SAC, GALA-MB: stored steps that other code or other kwargs have made are left out, and their"
-        " files stay. false keeps them, as after a harmless edit. true also leaves out those of other spaces, or whose"
-        " code is not recorded.",
+        description="GALA-SAC, GALA-MB: stored steps that other code, data or kwargs have made are left out, and their"
+        " files stay. false keeps them, as after a harmless edit. true also leaves out those of other spaces.",
     )
     hindsight: Switch | None = Field(
         default=None,

@@ -324,6 +324,11 @@ class RunSpec(Section):
         )
 
     @property
+    def may_share_servers(self) -> bool:
+        """See `Supervision.shared_servers`."""
+        return bool(self.supervision and self.supervision.shared_servers)
+
+    @property
     def training_environment(self) -> Environment:
         """The environment of the learners. For one with a model, the controller's failure is one more limit."""
         explores, learns = self.environment.corrected is not None, ALGORITHMS[self.algorithm].learns_model

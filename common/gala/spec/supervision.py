@@ -6,7 +6,7 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
-from gala.spec.base import Integer, Number, Section
+from gala.spec.base import Integer, Number, Section, Switch
 
 DEFAULT_START_SECONDS: Final = 1800
 """A simulator's pod may first need a new node, and an image of many gigabytes."""
@@ -26,6 +26,11 @@ class Supervision(Section):
         description="Longest time for which a simulator that cannot connect to its server is tried again, and for the"
         f" creation and first reset of one in a worker process. Unset = {DEFAULT_START_SECONDS} in training, and 300"
         " in evaluations.",
+    )
+    shared_servers: Switch | None = Field(
+        default=None,
+        description="true = several simulators may be connected to one server, since they cannot affect each other"
+        " there: each has a world of its own, or it serves licences or data. Unset = such a run is refused.",
     )
     max_restarts: Annotated[Integer, Field(ge=0, le=1_000_000)] = Field(
         default=10,

@@ -117,7 +117,7 @@ def test_an_id_that_only_this_process_has_registered_is_passed_on(tmp_path, monk
 
 
 @pytest.mark.parametrize(
-    ("header", "words"), [(b"gala-code/1 Python 2.7\n", "for Python 2.7"), (b"gala-code/2\n", "newer GALA")]
+    ("header", "words"), [(b"gala-code/1 Python 2.7\n", "for Python 2.7"), (b"gala-code/3\n", "newer GALA")]
 )
 def test_a_code_file_of_another_version_is_not_unpickled(tmp_path, header, words):
     (tmp_path / code_file.FILE).write_bytes(header + code_file.pack([{"Env": int}]).partition(b"\n")[2])

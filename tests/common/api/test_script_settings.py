@@ -1,4 +1,4 @@
-"""The warning about settings that a script makes in imported modules, which the learners never see."""
+"""The refusal of settings that a script makes in imported modules, which the learners never see."""
 
 import importlib
 import sys
@@ -8,6 +8,7 @@ import pytest
 from gala import spec
 from gala.api import script_settings
 from gala.api.documents import build_document
+from gala.errors import UsageError
 from user_project import write_files
 
 FILES = {
@@ -40,6 +41,18 @@ class Physics:
 
 PHYSICS, ARGS, WEIGHTS, LEVELS = Physics(), argparse.Namespace(size=3), {"speed": 1, "goal": {"x": 1}}, [1, 2]
 """,
+    "counting.py": """
+import os
+from gymnasium.envs.classic_control import CartPoleEnv
+TARGET, CACHE, DRAWN = 0, {}, os.urandom(8)
+
+class Pole(CartPoleEnv):
+    made = 0
+    def __init__(self):
+        super().__init__()
+        Pole.made += 1
+        CACHE[os.getpid()] = 1
+""",
     "lazy.py": "DEPTH = 1",
     "unrelated.py": "VALUE = 1",
     "tables.py": "import numpy, os\nPRICES = numpy.zeros(5)\nMAP = os.environ.get('GAME_MAP'), os.getenv('GAME_UNSET')",
@@ -61,7 +74,22 @@ def load(tmp_path, monkeypatch):
 def check(*, in_cluster=False, **fields):
     document = build_document(None, fields)
     run = spec.parse(document.data)
-    return "\n".join(script_settings.list_lost_settings(run.spec, document.files, in_cluster=in_cluster))
+    return "\n".join(script_settings.check_settings(run.spec, document.files, in_cluster=in_cluster))
+
+
+def refuse(**fields):
+    with pytest.raises(UsageError, match="call importlib") as caught:
+        check(**fields)
+    return str(caught.value)
+
+
+@pytest.mark.slow
+def test_what_the_simulator_changes_by_itself_is_no_setting(load):
+    (counting,) = load("counting")
+    counting.Pole().reset()
+    assert "counting.CACHE" in check(environment=counting.Pole)
+    counting.TARGET = 1
+    assert "in them: counting.TARGET (1 here, 0 for them);" in refuse(environment=counting.Pole)
 
 
 def test_untouched_modules_and_changes_that_no_learner_would_use_give_no_warning(load):
@@ -71,6 +99,7 @@ def test_untouched_modules_and_changes_that_no_learner_would_use_give_no_warning
     assert check(environment=game.Game) == ""
 
 
+@pytest.mark.slow
 def test_every_kind_of_setting_is_named(load):
     game, tuning, lazy = load("game", "tuning", "lazy")
     game.Game.target, game.Base.prize, game.Game.added, game.KEY = 1, 2.5, True, "hunter2"
@@ -78,7 +107,7 @@ def test_every_kind_of_setting_is_named(load):
     game.configure(3)
     tuning.PHYSICS.gravity, tuning.ARGS.size, tuning.WEIGHTS["goal"]["x"], lazy.DEPTH = 1.6, 4, 2, 2
     tuning.LEVELS.append(3)
-    assert check(environment="game:Game").partition("in them: ")[2].partition(";")[0] == (
+    assert refuse(environment="game:Game").partition("in them: ")[2].partition(";")[0] == (
         "game.Base.prize (2.5 here, 1.0 for them), game.Game.added, game.Game.step, "
         "game.Game.target (1 here, 0 for them), game.KEY, game._mode (3 here, 0 for them), "
         "lazy.DEPTH (2 here, 1 for them), tuning.ARGS.size (4 here, 3 for them), tuning.LEVELS, "
@@ -97,14 +126,14 @@ def test_the_modules_behind_a_pickled_class_are_checked_and_its_own_attributes_t
             learner.set_attr("prices", tables.PRICES)
 
     Lessons.size, tables.PRICES[3] = 2, 1.0
-    assert "in them: tables.PRICES;" in check(environment="Pendulum-v1", callbacks=[Lessons])
+    assert "in them: tables.PRICES;" in refuse(environment="Pendulum-v1", callbacks=[Lessons])
 
 
 @pytest.mark.slow
 def test_a_library_s_environment_is_checked_too(monkeypatch):
     cartpole = importlib.import_module("gymnasium.envs.classic_control.cartpole")
     monkeypatch.setattr(cartpole.CartPoleEnv, "reset", lambda self: None)
-    assert f"in them: {cartpole.__name__}.CartPoleEnv.reset;" in check(environment="CartPole-v1")
+    assert f"in them: {cartpole.__name__}.CartPoleEnv.reset;" in refuse(environment="CartPole-v1")
 
 
 def test_a_module_that_the_learners_cannot_import_is_left_to_them(load):
@@ -115,7 +144,7 @@ def test_a_module_that_the_learners_cannot_import_is_left_to_them(load):
 def test_variables_reach_local_learners_but_not_pods(load, monkeypatch):
     monkeypatch.setenv("GAME_MAP", "large")
     load("tables")
-    monkeypatch.setattr(script_settings, "_read_fresh_state", lambda names: {})
+    monkeypatch.setattr(script_settings, "_ask_fresh", lambda *_: {})
     assert check(environment="tables:Game") == ""
     assert "read GAME_MAP from this program's environment" in check(environment="tables:Game", in_cluster=True)
     worker = {"env": [{"name": "GAME_MAP", "value": "large"}]}

@@ -132,7 +132,7 @@ def test_a_stage_that_was_stopped_before_it_had_changed_the_run_is_not_skipped(m
 @pytest.fixture
 def python(machine, monkeypatch):
     """A function that runs a program to its end, or until it is warned while `warned_in` trains."""
-    monkeypatch.setattr("gala.api.training.list_lost_settings", lambda *_: [])
+    monkeypatch.setattr("gala.api.training.check_settings", lambda *_: [])
     monkeypatch.setattr(signal, "raise_signal", lambda number: sys.exit(128 + number))
 
     def python(program, warned_in=None):

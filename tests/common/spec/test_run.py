@@ -14,6 +14,7 @@ from checked_files import check_files
 from gala import names, spec
 from gala.errors import SpecError
 from gala.spec import Environment, GalaRun, Gossip, Metadata, RunSpec, Topology
+from gala.spec.parsing import loader
 from run_documents import FULL, MINIMAL, problems, with_spec
 
 
@@ -217,3 +218,15 @@ def test_files_are_checked_one_by_one(tmp_path: Path) -> None:
 )
 def test_the_examples_are_valid(file: Path) -> None:
     assert spec.load(file).metadata.name
+
+
+def test_a_point_before_three_zeros_may_mark_thousands_and_is_refused_in_an_integer(tmp_path) -> None:
+    text = "apiVersion: gala.dev/v1alpha1\nkind: GalaRun\nmetadata: {name: t}\nspec:\n"
+    text += "  environment: {id: A-v0, kwargs: {mass: 2.000}}\n"
+    (file := tmp_path / "run.yaml").write_text(f"{text}  totalSteps: 3.000")
+    with pytest.raises(SpecError, match=r"totalSteps: 3\.000 may mean 3 or 3000"):
+        spec.load(file)
+    file.write_text(f"{text}  totalSteps: 3.0e3\n  hyperparameters: {{maxGradientNorm: 1.000}}")
+    run = spec.load(file)
+    assert (run.spec.total_steps, run.spec.environment.kwargs) == (3000, {"mass": 2.0})
+    assert "mass: 2.0" in loader.dump(run.document())

@@ -96,6 +96,10 @@ def record_training(run, *observations, rank=0, steps=0, is_recorded=True):
         metrics.event("seeded", uid=run.plan.run_uid)
         if is_recorded:
             watch = begin_record(run.plan, run.flat.schema.description, metrics, Counters(progress={0: steps}))
+        if is_recorded and not observations:  # any reading is known then
+            metrics.event(
+                "correction", uid=run.plan.run_uid, globalSteps=0, ranges={"controller_action": [[-1e6], [1e6]]}
+            )
         metrics.event("started")
         for each in observations:
             whole = {"controller_action": [1000], **(each if isinstance(each, dict) else {"observation": each})}

@@ -106,7 +106,7 @@ def train(monkeypatch, on_step, **options):
     monkeypatch.setattr(Faulty, "on_step", on_step)
     environment = {"id": f"{__name__}:Faulty", "simulators": 1}
     settings = {"name": "t", "total_steps": 10**9, "worker": {"gpus": 0}, "progress": False, "debug": True}
-    monkeypatch.setattr("gala.api.training.list_lost_settings", lambda *arguments: [])  # `on_step` is one
+    monkeypatch.setattr("gala.api.training.check_settings", lambda *arguments: [])  # `on_step` is one
     return gala.train(environment=environment, algorithm="GALA-A2C", **settings, **options)
 
 

@@ -85,3 +85,16 @@ def test_a_crash_in_the_learners_process_names_the_field_and_leaves_no_server(li
     for pid in pids:
         with contextlib.suppress(psutil.NoSuchProcess):
             assert psutil.Process(pid).status() == psutil.STATUS_ZOMBIE
+
+
+def test_two_simulators_on_one_server_are_refused_until_the_user_allows_that(live_run, make_worlds):
+    (world,) = make_worlds(0)
+    world.open()
+    document = make_run("crowded", "fragile:Client", [world, world])
+    document["spec"]["totalSteps"] = 200
+    run = live_run(document)
+    assert run.process.wait(500) != 0
+    assert "spec.supervision.sharedServers" in run.log.read_text()
+    document["spec"]["supervision"] = {"sharedServers": True}
+    run = live_run(document)
+    assert run.process.wait(500) == 0, run.log.read_text()

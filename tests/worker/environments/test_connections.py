@@ -255,7 +255,7 @@ def test_the_learners_of_a_pod_have_their_own_indices_and_a_shared_server_is_see
 @pytest.mark.parametrize(("second", "notices"), [("192.0.2.1:9", 1), ("192.0.2.2:9", 0), ("127.0.0.1:9", 0)])
 def test_learners_on_two_machines_share_only_a_server_that_is_on_neither(second, notices):
     used = ["192.0.2.1:9", "192.0.2.1:9", "127.0.0.1:9"], [second]
-    assert len(servers.check_learners([{"event": "server", "address": a} for a in each] for each in used)) == notices
+    assert bool(servers.check_learners([{"event": "server", "address": a} for a in each] for each in used)) == notices
 
 
 def test_a_server_counts_after_one_request_but_not_if_it_is_the_simulators_own(monkeypatch):

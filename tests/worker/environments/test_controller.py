@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 from gymnasium import spaces
 
+from cells import run_cell
 from controlled_plants import OnlyOven, Oven, Schedule
 from gala.errors import SimulatorError
 from gala.pickled import code_file
@@ -67,7 +68,7 @@ class Constant:
 """
     (tmp_path / "annotated.py").write_text(source)
     monkeypatch.syspath_prepend(tmp_path)
-    exec(source, script := {"__name__": "__main__"})
+    script = run_cell(source, {"__name__": "__main__"})
     (file := tmp_path / code_file.FILE).write_bytes(code_file.pack([{"Constant": script["Constant"]}]))
     assert b"private" not in file.read_bytes()
     monkeypatch.setenv(code_file.ENV_CODE_FILE, str(file))

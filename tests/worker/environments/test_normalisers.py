@@ -14,6 +14,7 @@ import torch
 
 import gala
 from batched_environments import PPO_SETTINGS, describe
+from gala.errors import SimulatorError
 from gala.formats import conventions
 from gala.plan import Address, plan
 from gala.spec import parse
@@ -80,6 +81,12 @@ def test_a_wrapper_that_cannot_be_bypassed_stays_as_it_is(name, options, obstacl
     seen, _, obstacles = observe(name, **options)
     assert max(seen) < 1
     assert obstacle in obstacles["observation"]
+
+
+@pytest.mark.slow
+def test_a_run_behind_such_a_wrapper_is_refused(tmp_path) -> None:
+    with pytest.raises(SimulatorError, match=r"NormalizeObservation cannot be bypassed because .*TransformObservation"):
+        train(tmp_path, 100, "make_squashed")
 
 
 def test_frozen_statistics_are_left_alone() -> None:

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import importlib
-import sys
 from pathlib import Path
-from unittest import mock
 
 import pytest
 
 from gala.report.facts import get_code
 from gala.report.read import read_run
 from gala.spec import RunSpec
-from gala_worker.system.user_code.source_hashes import SourceHashes, list_files, skip_inherited
+from gala_worker.system.identity.record import CodeRecord
 from worker_harness import WorkerHarness, over_after
 
 TASK = """
@@ -39,7 +36,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_an_edit_changes_it_and_a_seed_does_not(folder: Path, file: str, content: str, is_same: bool) -> None:
     def identify(seed: int) -> str:
         spec = {"environment": {"id": "hashed_task:Pole"}, "policy": {"network": "hashed_net:Net"}, "seed": seed}
-        return SourceHashes(RunSpec.model_validate(spec)).identify_all()
+        return CodeRecord(RunSpec.model_validate(spec)).identify_all()
 
     before = identify(1)
     (folder / f"hashed_{file}.py").write_text(content)
@@ -54,14 +51,3 @@ def test_a_run_records_each_version_that_it_has_trained_with(folder: Path, monke
         assert harness.run(over_after(updates))
         assert [len(each) for each in get_code(read_run(folder / "led")).split(", ")] == [8] * versions
     assert harness.events()[0]["event"] == "seeded"
-
-
-def test_a_fork_lists_only_its_own_imports_even_if_it_reloads_the_last_inherited_module(folder: Path) -> None:
-    with mock.patch.dict(sys.modules):
-        skip_inherited()  # as in a parent that is a fork itself
-        inherited = importlib.import_module("hashed_gains")
-        skip_inherited()
-        importlib.import_module("hashed_net")
-        assert list_files() == {"hashed_net": str(folder / "hashed_net.py")}
-        importlib.reload(inherited)
-        assert "hashed_net" in list_files()

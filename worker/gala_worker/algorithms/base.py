@@ -33,8 +33,8 @@ from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector, Consumer, Stepper
 from gala_worker.rollout.rewards import configure_rewards
 from gala_worker.system.hardware.backend import Backend
+from gala_worker.system.identity.record import CodeRecord
 from gala_worker.system.network.loop_thread import LoopThread
-from gala_worker.system.user_code.source_hashes import SourceHashes
 from gala_worker.transport.grpc.tls import MutualTls
 from gala_worker.transport.stats import GossipStats
 
@@ -87,7 +87,7 @@ class PolicySetup:
     """The run's spec, with what the environment's own wrappers have changed in it."""
     reserve_steps: Callable[[int], None] = lambda steps: None
     """Raises UsageError if that many recorded steps cannot fit into the memory."""
-    sources: SourceHashes | None = None
+    sources: CodeRecord | None = None
     """The code that makes the steps, if the algorithm stores them."""
 
 

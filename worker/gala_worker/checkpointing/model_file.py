@@ -11,6 +11,7 @@ The metadata has `format` and `schema`, and as JSON:
     spec, record, conventions, network
     actionBounds            null, or `low` and `high` as lists in which null stands for an infinite bound
     observations, actions   null, or their layouts (`environments.spaces.layout`)
+    spaces                  optional: the environment's (`environments.spaces.stored`)
     frozenWeights           optional: the `Reference` to the tensors that the file leaves out
 """
 
@@ -200,6 +201,7 @@ def _serialise(model: StoredModel, spec: RunSpec) -> bytes:
         "actionBounds": json.dumps(_serialise_bounds(description)),
         "observations": json.dumps(description.observations),
         "actions": json.dumps(description.actions),
+        "spaces": json.dumps(description.spaces),
     }
     if (frozen := model.omitted) is not None:
         metadata[model_card.FROZEN_WEIGHTS] = frozen.to_json()
@@ -313,12 +315,12 @@ def _parse_description(metadata: Mapping[str, str]) -> ModelDescription | None:
     if (network := safe_json.json_object(metadata["network"])) is None:
         return None
     observations, actions = (safe_json.items(json.loads(metadata[key])) or None for key in ("observations", "actions"))
+    spaces = json.loads(metadata.get("spaces", "null"))
+    description = ModelDescription(network=network, observations=observations, actions=actions, spaces=spaces)
     if (bounds := json.loads(metadata["actionBounds"])) is None:
-        return ModelDescription(network=network, observations=observations, actions=actions)
-    return ModelDescription(
-        network=network,
-        observations=observations,
-        actions=actions,
+        return description
+    return replace(
+        description,
         action_low=tuple(-math.inf if bound is None else float(bound) for bound in bounds["low"]),
         action_high=tuple(math.inf if bound is None else float(bound) for bound in bounds["high"]),
     )

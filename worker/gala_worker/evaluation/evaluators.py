@@ -11,7 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Final, Self
+from typing import Any, Final, NoReturn, Self
 
 import torch
 from torch import Tensor
@@ -100,6 +100,13 @@ class Evaluator(ABC):
     def close(self) -> None:
         """Release the evaluator's resources."""
         self.restart()
+
+
+class ParameterTarget(Evaluator):
+    """Parameters in the form that `players` loads into. It has no simulators."""
+
+    def play(self, *arguments: Any, **options: Any) -> NoReturn:
+        raise TypeError("there are no simulators to evaluate in")
 
 
 class Player(Evaluator):

@@ -9,32 +9,27 @@ import os
 import pickle
 from collections.abc import Mapping
 from contextlib import closing
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import cloudpickle
 import gymnasium
+import numpy as np
 
 from gala import names
 from gala.code import activation
 from gala.errors import GalaError, SimulatorError, describe_exception
 from gala.processes.child import ChildDied, ChildTimedOut, send_to_parent
-from gala.spec import Environment, Supervision
+from gala.spec import Environment, RunSpec, Supervision
 from gala.spec.supervision import DEFAULT_START_SECONDS
 from gala_worker.environments.attributes import read_attribute
 from gala_worker.environments.base import Simulators
 from gala_worker.environments.creation.games import is_game
 from gala_worker.environments.factory import make_simulators
+from gala_worker.environments.spaces.stored import EnvironmentSpaces
+from gala_worker.model.policy import make_run_policy
 from gala_worker.system.processes.child_process import UserCodeChild
 
 _REMEDY: Final = "or pass an instance of the environment: gala.load(path, env)"
-
-
-class EnvironmentSpaces(NamedTuple):
-    """The spaces of one environment, with its wrappers."""
-
-    observation: gymnasium.Space[Any]
-    action: gymnasium.Space[Any]
-    has_masks: bool
 
 
 def get_spaces(env: Any) -> EnvironmentSpaces | None:
@@ -96,3 +91,11 @@ def _send_spaces(environment: Environment) -> None:
         return
     with closing(simulators):
         send_to_parent(cloudpickle.dumps(get_simulator_spaces(simulators)))
+
+
+def try_run(spec: RunSpec) -> None:
+    """Create one simulator and the policy in this process, and make one step. Raises: whatever they raise."""
+    with closing(make_simulators(spec.evaluation_environment, 1, for_evaluation=True)) as simulators:
+        make_run_policy(spec, simulators.observation_space, simulators.action_space)
+        simulators.reset(0)
+        simulators.step(np.stack([simulators.action_space.sample()] * simulators.num_simulators))

@@ -28,9 +28,12 @@ class CorrectedPredictor(PickledWithCode):
     handed_over: Any = False
     """Whether the last action of `predict` is the controller's own; for a batch, an array of flags."""
 
-    def __init__(self, predictor: Any, declared: Controller, env: Any) -> None:
-        """`predictor` has the spaces of a `Correction`. `env` is the caller's environment, or None."""
-        self.predictor, self._declared = predictor, DeclaredController(declared)
+    def __init__(self, predictor: Any, declared: Controller, env: Any, given: Any = None) -> None:
+        """`predictor` has the spaces of a `Correction`. `env` is the caller's environment, or None.
+
+        The function or class that is `given` stands for the declared one.
+        """
+        self.predictor, self._declared = predictor, DeclaredController(declared, given)
         self._has_copied_code = code_file.is_needed(declared.model_dump(mode="json"))
         self.observation_space, self.action_space = restore_spaces(predictor.observation_space)
         self._correction = Correction(self.observation_space, self.action_space, declared.reach)
@@ -38,6 +41,11 @@ class CorrectedPredictor(PickledWithCode):
         self._envs = inner.envs if isinstance(inner, SyncVectorEnv) else [] if isinstance(env, VectorEnv) else [env]
         self._controllers: list[RunningController] = []
         self._was_unmarked = False
+
+    @property
+    def declared(self) -> DeclaredController:
+        """The controller's function or class."""
+        return self._declared
 
     def __repr__(self) -> str:
         role = "is the controller" if self.is_controller else "corrects"

@@ -6,10 +6,11 @@ from typing import Any
 from torch import Tensor
 
 from gala.pickled import code_file
-from gala.pickled._originals import keeps_copies, wrap_functions
+from gala.pickled._originals import keeps_copies
+from gala_worker.old_pickles import Migrated
 
 
-class PickledWithCode:
+class PickledWithCode(Migrated):
     """A model whose pickle holds its copies of a script's classes. By name it would follow the script's variables."""
 
     _has_copied_code = False
@@ -18,10 +19,3 @@ class PickledWithCode:
         if self._has_copied_code and not keeps_copies(sys._getframe(1)):
             return code_file.reduce_with_code(self, Tensor)
         return super().__reduce_ex__(protocol)
-
-    def __setstate__(self, state: dict[str, Any]) -> None:
-        if pinned := state.pop("_globals", None):  # 0.6.0 stored the script's classes, and the values that they need
-            restore, arguments = code_file.reduce_with_code(state, Tensor, pinned)
-            state = restore(*arguments) | {"_has_copied_code": True}
-            wrap_functions((state["policy"] if "policy" in state else state["trainer"].model).modules())
-        vars(self).update(state)

@@ -5,12 +5,11 @@ from __future__ import annotations
 import contextlib
 import functools
 import operator
-import os
 import warnings
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 import gymnasium
 import numpy as np
@@ -28,22 +27,23 @@ from gala.pickled import code_file
 from gala.pickled._originals import wrap_functions
 from gala.plan import RunPlan
 from gala.spec import RunSpec
-from gala.support import safe_json
 from gala_worker import players
 from gala_worker.checkpointing import model_file
-from gala_worker.environments.creation.control.correction import ACTION_KEY, Correction
 from gala_worker.environments.creation.normalisers import bypass_normalisers
 from gala_worker.environments.spaces.actions import count_mask_flags
 from gala_worker.environments.spaces.adapters import SpaceAdapter
-from gala_worker.environments.spaces.layout import check_vocabularies, describe_difference
 from gala_worker.environments.spaces.observations import is_text, remove_keys, walk_space
+from gala_worker.environments.spaces.stored import EnvironmentSpaces
 from gala_worker.environments.spaces.tensors import select_action
-from gala_worker.evaluation.evaluators import CPU, Evaluator
-from gala_worker.evaluation.models.standing import add_judgement, decide
-from gala_worker.evaluation.spaces_probe import EnvironmentSpaces, get_spaces, read_spaces
+from gala_worker.evaluation.evaluators import CPU, ParameterTarget
+from gala_worker.evaluation.models.loading import read_any_model
+from gala_worker.evaluation.models.standing import add_judgement, decide, describe_edit
+from gala_worker.evaluation.spaces_probe import get_spaces
+from gala_worker.inference import given_controller
 from gala_worker.inference.corrected import CorrectedPredictor
 from gala_worker.inference.errors import PredictionInputError as PredictionInputError
 from gala_worker.inference.pickling import PickledWithCode
+from gala_worker.inference.spaces import add_correction, compare_spaces, find_own_spaces
 from gala_worker.model import actor
 from gala_worker.model.flat import FlatState, ModelDescription
 from gala_worker.model.networks.inputs import list_dict_paths
@@ -167,7 +167,7 @@ class TrainerPredictor(PickledWithCode):
         wrap_functions(self.trainer.model.modules() if self._has_copied_code else ())
         with contextlib.closing(task.make_environment()) if env is None else contextlib.nullcontext(env) as instance:
             spaces = _get_spaces(instance)
-        self.observation_space, self.action_space, _ = spaces if env is None else _add_correction(spec, spaces)
+        self.observation_space, self.action_space, _ = spaces if env is None else add_correction(spec, spaces)
         self.corrected = spec.environment.corrected
 
     def __repr__(self) -> str:
@@ -220,41 +220,54 @@ _Loaded = tuple[Predictor | TrainerPredictor, Mapping[str, Any]]
 """A predictor and the record of its model."""
 
 
-class _ParameterTarget(Evaluator):
-    """A predictor's parameters in the form that `players` loads into. It has no simulators."""
-
-    def __init__(self, predictor: Predictor | TrainerPredictor) -> None:
-        if isinstance(predictor, TrainerPredictor):
-            super().__init__(predictor.flat)
-        else:
-            super().__init__(FlatState(predictor.policy, predictor.policy.gossiped_buffers()))
-
-    def play(self, *arguments: Any, **options: Any) -> NoReturn:
-        raise TypeError("a predictor has no simulators to evaluate in")
+def _make_target(predictor: Predictor | TrainerPredictor) -> ParameterTarget:
+    if isinstance(predictor, TrainerPredictor):
+        return ParameterTarget(predictor.flat)
+    return ParameterTarget(FlatState(predictor.policy, predictor.policy.gossiped_buffers()))
 
 
 @torch.inference_mode(False)  # the caller's would give tensors that work only in that mode
 def load_predictor(
-    path: Path, env: Any, *, best: bool, trained: bool, environment: Mapping[str, str]
+    path: Path, env: Any, *, best: bool, trained: bool, environment: Mapping[str, str], given: Any = None
 ) -> Predictor | TrainerPredictor | CorrectedPredictor:
-    """Load a run's folder or a model file. See `gala.load`; `environment` is for the subprocess that reads spaces."""
+    """Load a run's folder or a model file. See `gala.load`; `environment` is for the subprocess that reads spaces.
+
+    `given` is the caller's controller.
+    """
     predictor, record = _load(path, env, best=best, trained=trained, environment=environment)
     if (controller := predictor.corrected) is None:
+        if given is not None:
+            raise UsageError(f"gala.load: the model of {path} corrects no controller; remove the argument controller")
         return predictor
-    model = CorrectedPredictor(predictor, controller, env)  # it imports the controller, whose globals count
+    if given is None and controller.id.startswith(code_file.MODULE) and code_file.is_for_another_python():
+        raise UsageError(
+            f"gala.load: an earlier GALA has stored the controller of {path} for another Python; pass it: "
+            f"gala.load(path, controller={controller.id.partition(':')[2]})"
+        )
+    model = CorrectedPredictor(predictor, controller, env, given)  # it imports the controller, whose globals count
     policy = predictor.policy if isinstance(predictor, Predictor) else None
-    standing = decide(record, controller, policy, "trained=True", trained=trained)
+    if given is None:
+        edit = describe_edit(record, controller)
+    else:
+        space, keys = predictor.observation_space, policy.model_description.key_order[0] if policy else ()
+        edit = given_controller.describe_difference(_find(path), model.declared, space, keys, controller.reach)
+    standing = decide(record, edit, policy, "trained=True", trained=trained)
     for message in standing.warnings:
         warnings.warn(f"gala.load: {message}", stacklevel=4)
     model.is_controller = standing.guard.blocks_all
     return model
 
 
-def _load(path: Path, env: Any, *, best: bool, trained: bool, environment: Mapping[str, str]) -> _Loaded:
+def _find(path: Path) -> Path:
     with translate_read_errors(path):
         found = next((each.absolute() for each in (path, names.RUNS_DIRECTORY / path) if each.exists()), None)
     if found is None:
         raise UsageError(f"gala.load: there is no {path} and no {names.RUNS_DIRECTORY / path}; give a run's folder")
+    return found
+
+
+def _load(path: Path, env: Any, *, best: bool, trained: bool, environment: Mapping[str, str]) -> _Loaded:
+    found = _find(path)
     if (found / names.MODEL_FILE).is_file():  # final/ or best/
         found /= names.MODEL_FILE
     if found.is_dir():
@@ -280,19 +293,19 @@ def _load(path: Path, env: Any, *, best: bool, trained: bool, environment: Mappi
         activation.select(with_code, spec)
     predictor: Predictor | TrainerPredictor
     if spec.trainer is None and spec.policy.critic is not None:
-        spaces, described = _find_spaces(spec, env, environment), model.description
+        spaces, described = _find_spaces(spec, env, environment, model.description), model.description
         model = model.complete(found, lambda: actor.read_tensors(Predictor(spec, spaces, described).policy))
         try:
             predictor = _load_actor(spec, spaces, model.tensors, described)
         except ValueError as error:
             raise CheckpointError(f"{found} does not fit the spaces of {spec.environment.id}: {error}") from error
-        _compare_spaces(found, model, predictor.policy.model_description, env)
+        compare_spaces(found, model, predictor.policy.model_description, env)
         return predictor, record
     predictor, target = _build(spec, env, environment, model.description)
     model = model.complete(found, target.read_tensors)
     if difference := target.schema.describe_mismatch(model.tensors):
         raise CheckpointError(f"{found} does not fit the spaces of {spec.environment.id}: {difference}")
-    _compare_spaces(found, model, target.schema.description, env)
+    compare_spaces(found, model, target.schema.description, env)
     target.load(model.tensors)
     return predictor, record
 
@@ -300,16 +313,11 @@ def _load(path: Path, env: Any, *, best: bool, trained: bool, environment: Mappi
 def _load_run(
     run_dir: Path, plan: RunPlan, env: Any, environment: Mapping[str, str], *, best: bool, is_trained: bool
 ) -> _Loaded:
-    files = (run_dir / folder / names.MODEL_FILE for folder in (names.FINAL_DIRECTORY, names.BEST_DIRECTORY))
-    with translate_read_errors(run_dir):
-        file = next(filter(Path.is_file, files), None)
-    model = None if file is None else model_file.read_model(file)
+    file, model = read_any_model(run_dir)
     trained = None if model is None else model.description
     predictor, target = _build(plan.spec, env, environment, trained)
     record = (players.load_best if best else players.load_newest)(target, run_dir, plan, trained=is_trained).record
-    _compare_spaces(
-        file or run_dir, model, target.schema.description, env, is_raw=bool(plan.spec.policy.raw_observations)
-    )
+    compare_spaces(file, model, target.schema.description, env, is_raw=bool(plan.spec.policy.raw_observations))
     if isinstance(predictor, Predictor) and plan.spec.policy.critic is not None:
         return _load_actor(plan.spec, predictor.spaces, actor.read_tensors(predictor.policy), trained), record
     return predictor, record
@@ -317,11 +325,13 @@ def _load_run(
 
 def _build(
     spec: RunSpec, env: Any, environment: Mapping[str, str], trained: ModelDescription | None
-) -> tuple[Predictor | TrainerPredictor, _ParameterTarget]:
+) -> tuple[Predictor | TrainerPredictor, ParameterTarget]:
     predictor = (
-        TrainerPredictor(spec, env) if spec.trainer else Predictor(spec, _find_spaces(spec, env, environment), trained)
+        TrainerPredictor(spec, env)
+        if spec.trainer
+        else Predictor(spec, _find_spaces(spec, env, environment, trained), trained)
     )
-    return predictor, _ParameterTarget(predictor)
+    return predictor, _make_target(predictor)
 
 
 def _load_actor(
@@ -347,8 +357,13 @@ def _warn_of_normaliser(spec: RunSpec, env: Any) -> None:
     """Warn that the model was trained without the environment's `NormalizeObservation`, and bypass that of `env`."""
     found = () if env is None else bypass_normalisers(env, observations=True, rewards=False)
     obstacles = [each.obstacle for each in found if each.signal == "observation"]
+    if any(obstacles):
+        raise UsageError(
+            f"gala.load: the model takes the raw observations of {spec.environment.id}, and the NormalizeObservation "
+            f"of env cannot be bypassed because {max(obstacles)}; remove that wrapper, and any clipping of its output"
+        )
     if env is None or obstacles:
-        here = "; it is now bypassed in the instance that you passed, but in no other" if obstacles == [""] else ""
+        here = "; it is now bypassed in the instance that you passed, but in no other" if obstacles else ""
         warnings.warn(
             f"the model takes the raw observations of {spec.environment.id}, and gives wrong actions behind "
             f"NormalizeObservation{here}; remove that wrapper, and any clipping of its output",
@@ -356,23 +371,16 @@ def _warn_of_normaliser(spec: RunSpec, env: Any) -> None:
         )
 
 
-def _find_spaces(spec: RunSpec, env: Any, environment: Mapping[str, str]) -> EnvironmentSpaces:
+def _find_spaces(
+    spec: RunSpec, env: Any, environment: Mapping[str, str], trained: ModelDescription | None
+) -> EnvironmentSpaces:
     if unwraps(spec.environment.conventions):
         _warn_of_normaliser(spec, env)
     for wrapper in spec.environment.wrappers or ():
         if wrapper.id == f"{Tokenize.__module__}:{Tokenize.__name__}" and isinstance(env, gymnasium.Env):
             with suppress(NoSuchText):  # the caller has wrapped it already
                 env = Tokenize(env, **dict[str, Any](wrapper.kwargs))
-    alone = spec.environment.model_copy(update={"controller": None})
-    return _add_correction(spec, read_spaces(alone, environment, spec.supervision) if env is None else _get_spaces(env))
-
-
-def _add_correction(spec: RunSpec, own: EnvironmentSpaces) -> EnvironmentSpaces:
-    """Return the policy's spaces, which are not the environment's `own` if it corrects a controller."""
-    if (controller := spec.environment.corrected) is None:
-        return own
-    correction = Correction(own.observation, own.action, controller.reach)
-    return own._replace(observation=correction.observation_space, action=correction.action_space)
+    return add_correction(spec, find_own_spaces(spec, trained, environment) if env is None else _get_spaces(env))
 
 
 def _get_spaces(env: Any) -> EnvironmentSpaces:
@@ -387,41 +395,3 @@ def _read_spec(path: Path, model: model_file.StoredModel) -> RunSpec:
         return specs.parse(document, unknown="ignore").spec.with_conventions(model.conventions)
     except SpecError as error:
         raise CheckpointError(f"{path} holds an invalid spec: {error.problems[0]}") from error
-
-
-def _compare_spaces(
-    path: Path, model: model_file.StoredModel | None, here: ModelDescription, env: Any, *, is_raw: bool = False
-) -> None:
-    """Refuse other action bounds than the model's, and warn of other layouts, which may still suit it."""
-    there = (model.description if model else None) or ModelDescription()
-    kinds = [
-        each["space"].replace("MultiDiscrete", "Discrete") for each in here.actions or () if not each["key"].isdecimal()
-    ]
-    keyed = [each for each in here.observations or () if not each["key"].isdecimal() and each["key"] != ACTION_KEY]
-    unknown = "observations" if model is None and len(keyed) > 1 and not is_raw else ""  # raw ones keep their keys
-    if there.actions is None and len(set(kinds)) < len(kinds):
-        unknown = "actions"
-    if env is not None and unknown:
-        warnings.warn(
-            f"gala.load: {path} does not record the order of the {unknown}' keys, so the actions are right only if "
-            "env has them in the order of the training; without env, the run's own environment gives the order",
-            stacklevel=2,
-        )
-    if model is None:
-        return
-    model_file.check_correction(os.fspath(path), model, here)
-    model_file.check_action_bounds(os.fspath(path), there, here)
-    check_vocabularies(path, there.observations, here.observations)
-    wrappers = ", ".join(safe_json.text(each, "id") for each in safe_json.items(model.spec, "environment", "wrappers"))
-    remedy = f"apply the run's wrappers: {wrappers}" if wrappers else "use the run's environment and its kwargs"
-    for what, old, new, compares_bounds in (
-        # Under these conventions, the training had the unlimited bounds of a bypassed NormalizeObservation.
-        ("observations", there.observations, here.observations, env is not None and not unwraps(model.conventions)),
-        ("actions", there.actions, here.actions, True),
-    ):
-        if old and new and (difference := describe_difference(old, new, compares_bounds=compares_bounds)):
-            warnings.warn(
-                f"gala.load: the environment's {what} are not those of the training, so the actions may be wrong: "
-                f"{difference}; {remedy}",
-                stacklevel=2,
-            )

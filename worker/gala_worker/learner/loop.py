@@ -430,8 +430,13 @@ class Learner:
         is_complete = self.is_complete
         if is_complete:
             with self.monitor.heartbeat.paused("checking the model", seconds=2.0 * TIMEOUT_SECONDS + 60.0):
-                for check in self._checks:
-                    check.on_end(self._training, give_up=self._stop.is_set)
+                try:
+                    for check in self._checks:
+                        check.on_end(self._training, give_up=self._stop.is_set)
+                except SimulatorError:  # a refusal must not cost the training
+                    if self._checkpoints:
+                        self._checkpoints.save(self._counters, self._generator)
+                    raise
         self.monitor.telemetry.state = "finished" if is_complete else "stopping"
         with self.monitor.heartbeat.paused("saving", seconds=60.0 + DISK_FULL_SECONDS):
             if self._checkpoints and is_complete:

@@ -49,6 +49,7 @@ from gala_worker.storage.session import flush_storage, use_storage
 from gala_worker.system import files
 from gala_worker.system.config import WorkerConfig
 from gala_worker.system.hardware.device import choose_device, configure_torch
+from gala_worker.system.identity.record import CodeRecord
 from gala_worker.system.lifecycle import stop_signals
 from gala_worker.system.lifecycle.slow_imports import exit_now
 from gala_worker.system.lifecycle.stop_flag import StopFlag
@@ -56,7 +57,6 @@ from gala_worker.system.lifecycle.succession import FolderClaim, exit_on_replace
 from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.system.notices import Channel, notify
 from gala_worker.system.user_code import debugging, packages
-from gala_worker.system.user_code.source_hashes import SourceHashes
 from gala_worker.training.agent import Agent
 from gala_worker.training.custom import CustomAgent
 from gala_worker.training.simulator_watch import SimulatorWatch, choose_limits
@@ -134,7 +134,7 @@ class Worker:
             own_thread.enter_context(allow_waiting(choose_limits(plan.spec).start_seconds, watch.on_wait))
             services.enter_context(self._calls.watching(partial(self._end_process, services)))
             has_close_failed = self._clear_marks() and config.is_in_cluster
-            sources = SourceHashes(plan.spec) if config.rank == 0 else None  # before the files are imported
+            sources = CodeRecord(plan.spec) if config.rank == 0 else None  # before the files are imported
             try:
                 with watch.before_learner():
                     agent = self._calls.call(self._make_agent, watch)

@@ -21,6 +21,7 @@ from gala.errors import SimulatorError
 from gala.formats.conventions import CURRENT, ORIGINAL
 from gala_worker.environments.spaces.actions import MixedSpace
 from gala_worker.model.scaling import compute_action_scaling
+from gala_worker.old_pickles import Migrated
 from gala_worker.system.hardware.transfer import upload
 
 MASKED_LOGIT = -1e30
@@ -114,13 +115,11 @@ class ActionDistribution(ABC):
         return True
 
 
-class Categorical(ActionDistribution):
+class Categorical(Migrated, ActionDistribution):
     """One of n choices (Discrete); the parameters are logits."""
 
     event_shape = ()
     action_dtype = torch.int64
-    _dtype = torch.int64
-    """The dtype of the environment's actions. Pickles of 0.5.0 have none."""
 
     def __init__(self, space: gymnasium.spaces.Discrete) -> None:
         self.num_outputs = self.num_parameters = int(space.n)

@@ -36,6 +36,8 @@ class ModelDescription:
     """JSON: the actor's entries of the environment's observations; see `environments.spaces.layout`."""
     actions: Sequence[Mapping[str, Any]] | None = None
     """Likewise the parts of Dict or Tuple actions."""
+    spaces: Sequence[Any] | None = None
+    """The result of `EnvironmentSpaces.to_json`, without a correction."""
 
     @property
     def key_order(self) -> KeyOrder:

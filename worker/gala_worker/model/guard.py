@@ -71,8 +71,8 @@ def estimate_ranges(policy: Any) -> dict[str, Any]:
     if policy.normalisation is None or policy.encoders is not None:
         return {}
     _, mean, variance = policy.normalisation.moments
-    sides = mean.cpu().numpy() + DEVIATIONS * np.sqrt(decode_variance(variance.cpu().numpy())) * [[-1], [1]]
-    sizes = {name: part.shape[0] for name, part in policy.reader.parts.items() if len(part.shape) == 1}
+    sides = mean.cpu().numpy() + DEVIATIONS * np.sqrt(decode_variance(variance.cpu().numpy()).clip(0)) * [[-1], [1]]
+    sizes = policy.vector_sizes
     return dict(zip(sizes, np.split(sides, np.cumsum([*sizes.values()]), 1), strict=False))
 
 

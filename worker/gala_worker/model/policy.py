@@ -11,8 +11,9 @@ Acting, learning and export all use these methods. A fast path hands `run` a fun
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -26,9 +27,11 @@ from gala.formats.conventions import CURRENT, unwraps
 from gala.spec import RunSpec
 from gala.spec.policy import MIN_CRITIC_WIDTH, Critic
 from gala.spec.policy import Memory as MemorySettings
+from gala_worker.environments.creation.control.correction import restore_spaces
 from gala_worker.environments.spaces.actions import count_mask_flags
 from gala_worker.environments.spaces.layout import describe_action_layout, describe_layout
-from gala_worker.environments.spaces.packing import MaskedSpace
+from gala_worker.environments.spaces.packing import MaskedSpace, list_entries
+from gala_worker.environments.spaces.stored import OWN_SPACES, EnvironmentSpaces
 from gala_worker.model.distributions import (
     ActionDistribution,
     DiagonalGaussian,
@@ -44,7 +47,7 @@ from gala_worker.model.networks.critics import Critics
 from gala_worker.model.networks.custom import CustomTrunk, convert_inputs
 from gala_worker.model.networks.encoders import Encoders
 from gala_worker.model.networks.inputs import Feed, hide_entries
-from gala_worker.model.networks.memory import CustomMemory, Gru, Lstm, MemoryModule, make_memory
+from gala_worker.model.networks.memory import CustomMemory, Lstm, MemoryModule, make_memory
 from gala_worker.model.networks.multi_input import MultiInputTrunk
 from gala_worker.model.networks.network import Mlp, Nature32, init_orthogonal
 from gala_worker.model.networks.trunks import PRIVILEGED, describe_trunks, plan_trunks
@@ -54,6 +57,7 @@ from gala_worker.model.normalisation.images import FloatImageNormalisation, Imag
 from gala_worker.model.normalisation.vectors import RunningNormalisation
 from gala_worker.model.sequences import Sequences, cut_at_starts, run_sequences
 from gala_worker.model.summary import NetworkSummary, summarise_network
+from gala_worker.old_pickles import Migrated
 from gala_worker.system.hardware.transfer import upload
 
 if TYPE_CHECKING:
@@ -83,7 +87,7 @@ class PolicyOutput(NamedTuple):
     """[B, S], the recurrent state after a single step; None for a feed-forward policy."""
 
 
-class PolicyNetwork(nn.Module):
+class PolicyNetwork(Migrated, nn.Module):
     """An actor: a trunk, an optional memory and a policy head. Each subclass adds what its algorithm judges actions by.
 
     That part may have a trunk of its own, which has no memory. The names of the submodules are tensor names in
@@ -96,6 +100,8 @@ class PolicyNetwork(nn.Module):
 
     encoders: Encoders | None
     normalisation: RunningNormalisation | None
+    vector_sizes: Mapping[str, int]
+    """Those of the entries with which the normalised vector begins."""
     critic_trunk: Trunk | None
     memory: MemoryModule | None
     policy_head: nn.Linear
@@ -173,13 +179,6 @@ class PolicyNetwork(nn.Module):
             assert isinstance(actions, DiagonalGaussian)
             self.log_std = nn.Parameter(torch.full((self.policy_head.in_features, actions.num_outputs), log_std))
             self.actions = StateDependentGaussian(actions, self.log_std, noise_steps)
-
-    def __setstate__(self, state: dict[str, Any]) -> None:
-        """Also accept a policy that `torch.save` has stored in 0.5.0, which lacks the newer optional modules."""
-        if type(memory := state["_modules"].get("memory")) is nn.GRUCell:  # up to 0.6.0
-            memory.__class__ = Gru
-        absent = {"encoders", "policy_layers", "value_layers"} - state["_modules"].keys()
-        super().__setstate__(dict.fromkeys(absent) | state)  # type: ignore[no-untyped-call] # untyped in torch
 
     def set_guard(self, guard: Guard | None) -> None:
         """Set `guard`. One that blocks everything also mutes `actions`, for programs that step the simulators."""
@@ -522,7 +521,12 @@ def make_run_policy(
     """Call `make_policy` with a run's settings, unless `options` replace them."""
     own: dict[str, Any] = {"policy": spec.policy, "seed": spec.seed, "algorithm": spec.algorithm}
     own |= {"conventions": spec.environment.conventions, "rollout_length": spec.hyperparameters.rollout_length}
-    return make_policy(observations, actions, **own | options)
+    policy = make_policy(observations, actions, **own | options)
+    if (found := getattr(observations, OWN_SPACES, None)) is not None:
+        if spec.environment.corrected:
+            found = EnvironmentSpaces(*restore_spaces(found.observation), found.has_masks)
+        policy.model_description = replace(policy.model_description, spaces=found.to_json())
+    return policy
 
 
 def make_policy(
@@ -636,6 +640,8 @@ def make_policy(
     low = high = None
     if isinstance(action_space, gymnasium.spaces.Box):
         low, high = (tuple(map(float, bound.flat)) for bound in (action_space.low, action_space.high))
+    shapes = {name: entry.space.shape for name, entry in list_entries(actor.space).items()}
+    model.vector_sizes = {name: shape[0] for name, shape in shapes.items() if len(shape) == 1}
     described = {"name": network, "parameters": model.summary.parameters, "description": model.summary.text}
     privileged = policy.critic.privileged if policy.critic else None
     observed = actor.space if encoders is None else hide_entries(encoders.raw_space, privileged, PRIVILEGED)

@@ -23,7 +23,7 @@ from gala_worker.checkpointing.state import Counters
 from gala_worker.model.flat import ModelDescription
 from gala_worker.model.guard import Guard, find_missing, find_ranges
 from gala_worker.observability.metrics import CORRECTION_EVENT, MetricsWriter, read_records
-from gala_worker.system.user_code.controller_hashes import identify_controller
+from gala_worker.system.identity.controller import identify_controller, identify_data
 
 KEY: Final = CORRECTION_EVENT
 CONTROLLER, MISSING, RANGES = "controller", "missingReadings", "ranges"
@@ -41,11 +41,16 @@ def begin_record(
     seen: dict[str, dict[str, Any]] = {each["key"]: {} for each in description.observations or ()}
     ranges: dict[str, Any] = {}
     written: dict[str, Any] = {}
+    identity = (code := identify_controller(controller)) | identify_data()
 
     def write(details: Mapping[str, Any]) -> None:
         metrics.event(KEY, uid=plan.run_uid, globalSteps=counters.global_steps, **details)
 
     def watch(space: Any, rows: Any) -> None:
+        if (present := code | identify_data()) != identity:
+            identity.clear()
+            identity.update(present)
+            write({CONTROLLER: present})
         for name, kind, flags in find_missing(space, rows):
             if name in seen and (new := flags.any(0) > seen[name].get(kind, False)).any():
                 seen[name][kind] = new | seen[name].get(kind, False)
@@ -57,7 +62,7 @@ def begin_record(
                 written[name] = known
                 write({RANGES: {name: [[*map(number, side)] for side in (known * [[-1], [1]]).tolist()]}})
 
-    write({CONTROLLER: identify_controller(controller), MISSING: {name: {} for name in seen}})
+    write({CONTROLLER: identity, MISSING: {name: {} for name in seen}})
     return watch
 
 

@@ -12,12 +12,14 @@ from functools import partial
 from typing import Any, Final
 
 from gala import names
+from gala.errors import SimulatorError
 from gala.formats import host_records, worker_status
 from gala.formats.complaints import METRICS_NOT_SAVED
-from gala.formats.notices import Kind, Notice, select_notices
+from gala.formats.notices import Notice, select_notices
 from gala.formats.run_events import CODE_EVENT
 from gala.formats.simulator_restarts import RestartTally
 from gala.plan import RunPlan
+from gala.processes.restarts import REFUSAL
 from gala.run_folder.rundir import read_last_train_record
 from gala_worker.environments.creation import connections
 from gala_worker.observability import servers
@@ -28,7 +30,6 @@ from gala_worker.observability.server import StatusServer
 from gala_worker.observability.telemetry import Telemetry
 from gala_worker.system.config import WorkerConfig
 from gala_worker.system.network.loop_thread import LoopThread
-from gala_worker.system.notices import notify
 from gala_worker.system.user_code import debugging, packages
 
 MAX_SERVERS: Final = 1024
@@ -63,7 +64,7 @@ class Monitor:
         self.telemetry.tally, self.telemetry.mishaps = RestartTally.read(last), Mishaps(plan.spec, last)
         self.new_code = ""
         """The hash of the user's code, until it is recorded."""
-        self._servers: set[str] = set()
+        self._servers, self._may_share = set[str](), plan.spec.may_share_servers
         self._host: dict[str, Any] = {}
         """See `host_records.KEY`; empty unless the run is on several machines."""
         # Waiting for peers because of the staleness bound is not a hang.
@@ -97,7 +98,7 @@ class Monitor:
         self.telemetry.notices = tuple(reversed(select_notices((notice, *reversed(self.telemetry.notices)))))
 
     def check_simulators(self, log_odds: float = 0.0) -> None:
-        """Record their code, servers, packages and `RestartTally.log_odds`, and give the notice on shared servers."""
+        """Record their code, servers, packages and `RestartTally.log_odds`. Raises: SimulatorError."""
         if self.new_code:
             self.metrics.event(CODE_EVENT, code=self.new_code)
             self.new_code = ""
@@ -110,8 +111,8 @@ class Monitor:
             if server not in self._servers and len(self._servers) < MAX_SERVERS:
                 self._servers.add(server)
                 self.metrics.event(servers.EVENT, address=server)
-            if is_shared:
-                notify(servers.describe_shared(server), Kind.SHARED_SERVER)
+            if is_shared and not self._may_share:
+                raise SimulatorError(f"spec.environment: {servers.describe_shared(server)}{REFUSAL}")
         if log_odds:
             self.telemetry.tally = self.telemetry.tally._replace(log_odds=log_odds)
 

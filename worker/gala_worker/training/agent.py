@@ -50,9 +50,10 @@ from gala_worker.model.policy import SquashedActor
 from gala_worker.model.scaling import has_wide_range
 from gala_worker.rollout import Collector, Consumer, Hooks, Stepper
 from gala_worker.system.hardware.device import choose_threads, settle_device
+from gala_worker.system.identity import reads
+from gala_worker.system.identity.record import CodeRecord
 from gala_worker.system.user_code import debugging
 from gala_worker.system.user_code.seeding import seed_global_rngs
-from gala_worker.system.user_code.source_hashes import SourceHashes
 from gala_worker.training.algorithm_factory import make_algorithm
 from gala_worker.training.checks.base import Check
 from gala_worker.training.checks.batch_check import BatchFillCheck
@@ -139,17 +140,19 @@ class Agent:
         self._me, self._device = me, device
         environment = plan.spec.environment
         memory = MemoryCheck(plan, me.rank, device)
-        sources = SourceHashes(plan.spec) if ALGORITHMS[plan.spec.algorithm].replays else None
+        sources = CodeRecord(plan.spec) if ALGORITHMS[plan.spec.algorithm].replays else None
+        if sources or environment.corrected:
+            reads.watch()
         self._allocated = self._measure_gpu_memory()
         self._simulators = _make_training_simulators(
             plan.spec.with_conventions(UNWRAPPED) if may_unwrap else plan.spec, me, threads, watch, device
         )
         normalisers = getattr(self._simulators, "normalisers", ())  # Atari has none
-        report_normalisers(environment.id, normalisers)
         bypassed = {each.signal for each in normalisers if not each.obstacle}
         self.conventions = UNWRAPPED if "observation" in bypassed else environment.conventions
         with ExitStack() as on_refusal:
             on_refusal.callback(self._simulators.close)
+            report_normalisers(environment.id, normalisers)
             is_wide = may_widen and has_wide_range(self._simulators.action_space)
             on_refusal.pop_all()
         if is_wide and not ALGORITHMS[plan.spec.algorithm].soft_policy:  # GALA-SAC has always scaled every range

@@ -19,6 +19,7 @@ import yaml
 from yaml.reader import Reader, ReaderError
 
 from gala.errors import MAX_SHOWN_VALUE, MISSING, Problem, SpecError
+from gala.spec.base import Thousands
 from gala.spec.parsing import spellings
 
 MAX_BYTES: Final = 256 * 1024
@@ -96,10 +97,13 @@ class _Loader(yaml.SafeLoader):
 
 
 # Documents from the loader are written back as YAML. Unquoted, the value stays the spelling that it was.
+yaml.SafeDumper.add_representer(Thousands, lambda dumper, number: dumper.represent_float(float(number)))
 yaml.SafeDumper.add_representer(spellings.PythonSpelling, lambda dumper, text: dumper.represent_str(str(text)))
 
 
 def _parse_float(text: str) -> float:
+    if re.fullmatch(r"[1-9]\d{0,2}\.000", text):
+        return Thousands(text)
     return float(text.replace("_", "").lower().replace(".inf", "inf").replace(".nan", "nan"))
 
 

@@ -42,6 +42,15 @@ def test_a_plant_that_bears_all_gets_quiet_periods_and_loud_ones():
     assert 0.27 < heard[200:].min() < 0.5 < 2 < heard[200:].max() <= LOUDEST
 
 
+@pytest.mark.parametrize(("quiet", "loud", "left_out"), [(480, 1000, 480), (480, 900, 0), (0, 900, 0), (900, 0, 0)])
+def test_quiet_periods_are_left_out_once_the_others_are_twice_as_many(quiet, loud, left_out):
+    sizes = NOISE * np.repeat([0.1, 1.0], [quiet, loud])[:, None]
+    flags = exploration.Exploration((), 1, NOISE).find_outgrown(
+        sizes * np.random.default_rng(0).normal(size=(quiet + loud, 2))
+    )
+    assert np.flatnonzero(flags).tolist() == [*range(left_out)]
+
+
 def test_the_last_period_is_quiet():
     assert explore(lambda noise, positions: (1.0, False), steps_left=79)[1].max() == 0.1
 

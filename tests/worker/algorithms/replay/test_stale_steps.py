@@ -17,15 +17,18 @@ import pytest
 import safetensors
 import safetensors.numpy
 
+from cells import run_cell
 from gala.errors import UsageError
 from gala.formats.notices import Kind
+from gala.pickled import code_file
 from gala.spec import RunSpec
 from gala_worker.algorithms.replay.learner import ReplayLearner
 from gala_worker.algorithms.replay.storage import parts
 from gala_worker.callbacks import Context, LearnerParts
 from gala_worker.environments.pool.simulators import PooledSimulators
+from gala_worker.system.identity import reads, record
 from gala_worker.system.notices import Channel
-from gala_worker.system.user_code import packages, source_hashes
+from gala_worker.system.user_code import packages
 from gala_worker.training.callbacks import Callbacks
 from gala_worker.training.simulator_watch import choose_limits
 from replay_runs import act_greedily, list_learners, make_run
@@ -90,7 +93,7 @@ def _project(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
-    monkeypatch.setattr(source_hashes, "of_children", {})
+    monkeypatch.setattr(reads, "_found", {})
     Path("aim_parts").mkdir()
     for name, content in FILES.items():
         Path(name).write_text(content)
@@ -109,6 +112,7 @@ def make_parts(learner):
 def start(environment=(), experience=None, callbacks=(("Quiet", 0),), **hyper):
     """Yield a new process's run, its learner, and a function that returns its notices on stored steps."""
     forget_modules()
+    reads._found.clear()
     listed = [{"id": f"aim_callback:{name}", "kwargs": {"level": level}} for name, level in callbacks]
     spec = {"environment": ENVIRONMENT | dict(environment), "callbacks": listed, "experience": experience}
     spec["policy"] = {"hiddenSizes": [16], "critic": {"hiddenSizes": [32, 32]}}
@@ -219,7 +223,8 @@ def install(version):
         Path("libs", name).parent.mkdir(parents=True, exist_ok=True)
         Path("libs", name).write_text(content)
     packages.list_distributions.cache_clear()
-    source_hashes._identify_library.cache_clear()
+    for cached in (record._identify_library, reads._list_installed, reads.is_of_project):
+        cached.cache_clear()
 
 
 def test_a_library_on_the_path_is_known_by_its_version_and_not_read(monkeypatch):
@@ -227,7 +232,7 @@ def test_a_library_on_the_path_is_known_by_its_version_and_not_read(monkeypatch)
     monkeypatch.syspath_prepend(Path("libs").absolute())
     Path("aim_plugin.py").write_text("import aim_lib.large\nWEIGHT = 4")
     Path("aim_parts/__init__.py").write_text("import aim_lib")
-    with mock.patch.object(source_hashes.modules, "_parse", wraps=source_hashes.modules._parse) as parse:
+    with mock.patch.object(record.modules, "_parse", wraps=record.modules._parse) as parse:
         play(40)
     assert {call.args[0].parent.name for call in parse.call_args_list} == {Path.cwd().name, "aim_parts"}
     (code,) = (parts.read_record(each).code for each in Path("run").glob("*/replay/*"))
@@ -239,8 +244,10 @@ def test_a_library_on_the_path_is_known_by_its_version_and_not_read(monkeypatch)
 
 def store_as_in_0_8_0():
     for path in Path("run").glob("*/replay/*"):
-        steps, record = parts.read_part(path)
-        text = json.dumps({key: value for key, value in record._asdict().items() if key != "callbacks"})
+        steps, stored = parts.read_part(path)
+        text = json.dumps(
+            {key: value for key, value in stored._asdict().items() if key not in ("callbacks", "has_data")}
+        )
         metadata = {"format": "gala-replay/2", "record": text, "checksum": parts._compute_checksum(text, steps[:9])}
         safetensors.numpy.save_file(dict(zip(steps._fields, steps[:9], strict=False)), path, metadata)
 
@@ -254,17 +261,77 @@ def test_an_older_record_with_an_empty_file_is_whole():
     assert count_kept(dropStaleSteps=True) == 40
 
 
-def test_steps_with_an_older_record_are_kept_until_the_next_edit():
+def test_steps_whose_older_record_lacks_a_callback_or_a_file_of_data_are_left_out():
     play(40, callbacks=[("Scale", -1)])
     store_as_in_0_8_0()
-    assert count_kept(callbacks=[("Scale", -1)], dropStaleSteps=True) == 0
-    with start(callbacks=[("Scale", -1)]) as (run, _, notices):
-        assert ["has 40 steps whose code an earlier GALA did not record" in each for each in notices()] == [True]
-        run.train(48)
-        run.save()
-    with start(callbacks=[("Scale", -1)]) as (_, learner, notices):
-        assert (len(learner.experience.buffer), notices()) == (48, [])
-    assert count_kept(callbacks=[("Scale", 1)]) == 0
+    assert [count_kept(callbacks=[("Scale", -1)], dropStaleSteps=each) for each in (None, False)] == [0, 40]
+    shutil.rmtree("run")
+    read_with("pathlib.Path('aim_weight.csv').read_text()")
+    play(40)
+    with mock.patch.object(
+        parts.PartRecord,
+        "_asdict",
+        lambda it: {
+            "spaces": it.spaces,
+            "made": it.made,
+            "code": {name: text for name, text in it.code.items() if "csv" not in name},
+        },
+    ):
+        store_as_in_0_8_0()
+    with start() as (_, learner, notices):
+        assert len(learner.experience.buffer) == 0
+        assert "aim_weight.csv (or an earlier GALA did not record it)" in notices()[0]
+
+
+def read_with(expression):
+    """Let the simulator evaluate an expression at each reset."""
+    Path("aim_weight.csv").write_text("4")
+    Path("aim_by_path.py").write_text("4")
+    lines = ["import importlib.util, numpy, os, pathlib, runpy, sqlite3, subprocess", "def __getattr__(name):"]
+    lines += ["    if name != 'WEIGHT': raise AttributeError(name)", f"    {expression}", "    return 4"]
+    Path("aim_plugin.py").write_text("\n".join(lines))
+
+
+@pytest.mark.parametrize(
+    ("expression", "file"),
+    [
+        ("numpy.loadtxt('aim_' + 'weight.csv')", "aim_weight.csv"),
+        ("pathlib.Path(__file__).with_name('aim_weight.csv').read_text()", "aim_weight.csv"),
+        ("runpy.run_path('aim_by_path.py')", "aim_by_path.py"),
+        (
+            "(it := importlib.util.spec_from_file_location('x', 'aim_by_path.py')).loader.get_code('x')",
+            "aim_by_path.py",
+        ),
+        ("sqlite3.connect('aim_weight.csv').close()", "aim_weight.csv"),
+        ("subprocess.check_output(['cat', 'aim_weight.csv'])", "aim_weight.csv"),
+    ],
+)
+def test_whatever_the_simulator_has_read_counts(expression, file):
+    read_with(expression)
+    play(8)
+    Path(file).touch()
+    assert count_kept() == 8
+    Path(file).write_text("5")
+    with start() as (_, learner, notices):
+        assert len(learner.experience.buffer) == 0
+        assert f"before a change of {file}; " in notices()[0]
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "print(1, file=(it := open('aim_log.txt', 'a'))); it.close(); pathlib.Path('aim_log.txt').read_text()",
+        "numpy.savetxt('aim_log.txt', numpy.random.rand(1))",
+        "(it := sqlite3.connect('aim_log.txt')).execute(f'pragma user_version={os.urandom(3)[0]}'); it.close()",
+        "subprocess.run('date +%N > aim_log.txt', shell=True); pathlib.Path('aim_log.txt').read_text()",
+    ],
+)
+def test_a_log_of_the_simulator_does_not_count(expression):
+    read_with(expression)
+    play(8)
+    play(8)
+    assert Path("aim_log.txt").stat().st_size > 0
+    assert count_kept() == 16
 
 
 @pytest.mark.learning
@@ -314,12 +381,14 @@ def test_a_module_that_only_a_simulator_process_imports_is_recorded():
     spec = RunSpec.model_validate(
         {"algorithm": "GALA-SAC", "environment": ENVIRONMENT | {"simulators": 1, "processes": 1}}
     )
-    sources = source_hashes.SourceHashes(spec)
+    sources = record.CodeRecord(spec)
+    reads.watch()
     assert "aim_plugin.py" not in sources.read()
     simulators = PooledSimulators(spec.environment, choose_limits(spec), import_seed=0, seed=0, first_index=0)
     try:
         simulators.reset(0)
-        assert sources.read().keys() == FILES.keys() - {"aim_controller.py", "aim_callback.py", "aim_bonus.py"}
+        unread = {"aim_controller.py", "aim_callback.py", "aim_bonus.py", "aim_late.py"}
+        assert sources.read().keys() == FILES.keys() - unread
         simulators.step(np.zeros((1, 1), np.float32))
         assert "aim_bonus.py" in sources.read()
     finally:
@@ -331,7 +400,7 @@ SCRIPT = """
 import dataclasses, enum, functools, json, os, pathlib, sys
 import gymnasium, numpy as np, pandas, torch
 from gala.pickled import code_file
-from gala_worker.system.user_code.pickled_hashes import PickledHash
+from gala_worker.system.identity.objects import PickledHash
 CELL = '''
 class Settings:
     pass
@@ -360,7 +429,8 @@ SOUND |= dict(wall=(1, 2), paths="posixpath", last="left")
 EDITS |= dict(wall=(2, 1), paths="ntpath", last="right")
 os.environ[code_file.ENV_CODE_FILE] = "code.pkl"
 for padding, edit in enumerate([{}, {}, *({key: value} for key, value in EDITS.items())]):
-    exec(compile("\\n" * padding + CELL.format(**SOUND | edit), f"cell-{padding}", "exec"))
+    (cell := pathlib.Path(f"cell-{padding}")).write_text("\\n" * padding + CELL.format(**SOUND | edit))
+    exec(compile(cell.read_text(), cell, "exec"))
     pathlib.Path("code.pkl").write_bytes(code_file.pack([{"Aim": functools.partial(Aim, **KWARGS)}]))
     print(PickledHash("Aim").text)
 """
@@ -377,22 +447,14 @@ def test_a_scripts_class_is_told_by_its_code_its_globals_and_its_kwargs():
     assert list_hashes("2") == found
 
 
-OF_0_8_0 = """
-import os, pathlib
-from gala.pickled import code_file
-from gala.spec import RunSpec
-from gala_worker.system.user_code.source_hashes import SourceHashes
-TARGET, NAMES = 0.5, {"a", "b"}
-class Aim(dict):
-    names, limits = NAMES, (TARGET, None, range(3))
-pathlib.Path("code.pkl").write_bytes(code_file.pack([{"Aim": Aim}]))
-os.environ[code_file.ENV_CODE_FILE] = "code.pkl"
-sources = SourceHashes(RunSpec.model_validate({"environment": {"id": "gala.pickled:Aim"}}))
-sources.read()
-print([sources.list_changes({"Aim": each}) for each in ("a3de441064299dcf", "another")])
-"""
-
-
-def test_the_hash_that_0_8_0_stored_for_a_scripts_class_is_still_compared():
-    """That of 0.8.0 under Python 3.14."""
-    assert subprocess.check_output([sys.executable, "-c", OF_0_8_0], text=True).strip() == "[set(), {'Aim'}]"
+def test_the_hashes_that_0_9_0_stored_for_a_scripts_classes_are_still_compared(monkeypatch):
+    root = Path(__file__).parents[3]
+    (stored,) = (parts.read_record(each).code for each in root.glob("compatibility/runs-4e63e45e/*/*/replay/*"))
+    example = (root.parent / "README.md").read_text().partition("```python\n")[2].partition("\nrun = ")[0]
+    monkeypatch.setenv(code_file.ENV_CODE_FILE, "code.pkl")
+    for text, changes in ((example, set()), (example.replace("0.6 *", "0.7 *"), {"the script's Drone"})):
+        names = run_cell(text, {"__name__": "__main__"})
+        Path("code.pkl").write_bytes(code_file.pack([{name: names[name]} for name in ("Drone", "linear")]))
+        sources = record.CodeRecord(RunSpec.model_validate({"environment": {"id": "gala.pickled:Drone"}}))
+        sources.read()
+        assert sources.list_changes(stored) == changes

@@ -11,7 +11,6 @@ import torch
 import gala
 from gala.errors import GalaError, SimulatorError
 from gala.formats.model_card import read_metadata
-from gala.formats.notices import Kind
 from gala.report.read import read_run
 from gala_worker import export
 from gala_worker.algorithms.replay.storage import store
@@ -143,7 +142,7 @@ def test_callbacks_are_called_and_their_rewards_are_stored(tmp_path):
 
 def test_dropout_is_off(tmp_path):
     train(tmp_path, policy={"network": "sac_cases:noisy", "initialization": "torch"})
-    assert Kind.STORED_MODEL_DIFFERS not in [event.get("noticeKind") for event in events(tmp_path, "notice")]
+    assert events(tmp_path, "finished")  # the stored model would be refused
 
 
 @pytest.mark.parametrize("mean", [0.0, 1.0, 30.0])

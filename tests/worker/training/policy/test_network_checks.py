@@ -1,6 +1,7 @@
 """A run checks that its network learns with the probabilities that it acted with, and that its model is complete."""
 
 import math
+from contextlib import nullcontext
 
 import pytest
 import torch
@@ -8,7 +9,6 @@ from gymnasium import spaces
 
 import gala
 from gala.errors import SimulatorError
-from gala.formats.notices import Kind
 from gala.processes.restarts import REFUSAL
 from gala.spec import Policy
 from gala_worker.evaluation.checks.differences import compare_outputs
@@ -73,9 +73,10 @@ def test_other_probabilities_when_learning_are_refused(tmp_path, network):
 @pytest.mark.parametrize(
     ("network", "game"), [("Unregistered", "unruly_networks:Offset"), ("Global", "network_cases:Bit")]
 )
-def test_state_that_the_model_lacks_is_a_notice(tmp_path, network, game):
-    notices = run(tmp_path, network, game, 3000)
-    assert all(part in notices[Kind.STORED_MODEL_DIFFERS] for part in ("KL divergence of", "register_buffer"))
+def test_state_that_the_model_lacks_is_refused_and_the_checkpoint_stays(tmp_path, network, game):
+    with pytest.raises(SimulatorError, match=f"the stored model.*KL divergence of.*register_buffer.*{REFUSAL}"):
+        run(tmp_path, network, game, 3000)
+    assert [*tmp_path.glob("learner-0/checkpoints/step-*3???")]
 
 
 @pytest.mark.learning
@@ -83,10 +84,9 @@ def test_state_that_the_model_lacks_is_a_notice(tmp_path, network, game):
 def test_the_model_of_a_built_in_network_is_checked_too(tmp_path, monkeypatch, is_complete):
     if not is_complete:
         monkeypatch.setattr(fresh_policy.FlatState, "load", lambda flat, tensors: None)
-    train(tmp_path, "Reach", 1000, policy={"initialLogStd": -3}, seed=1)
-    assert [event.get("noticeKind") for event in events(tmp_path, "notice")] == [Kind.STORED_MODEL_DIFFERS] * (
-        not is_complete
-    )
+    with nullcontext() if is_complete else pytest.raises(SimulatorError, match="the stored model"):
+        train(tmp_path, "Reach", 1000, policy={"initialLogStd": -3}, seed=1)
+    assert (tmp_path / "learner-0/final").exists() == is_complete
 
 
 @pytest.mark.processes

@@ -143,12 +143,17 @@ class ObservationChecker:
         return array.reshape(shape)
 
     def _check_representable(self, array: npt.NDArray[Any], dtype: np.dtype[Any], path: str) -> None:
-        """Refuse values that a cast to an integer type would wrap around."""
+        """Refuse values that a cast to an integer type would wrap around or cut off."""
         limits, low, high = np.iinfo(dtype), array.min().item(), array.max().item()
         if not limits.min - 1 < low <= high < limits.max + 1:
             raise SimulatorError(
                 f"{self._id}: observation{path} has values from {low} to {high}, but its space has dtype {dtype}, "
                 f"which holds {limits.min} to {limits.max}; clip the values, or declare the space with dtype=np.float32"
+            )
+        if array.dtype.kind == "f" and (is_cut := array != np.rint(array)).any():
+            raise SimulatorError(
+                f"{self._id}: observation{path} has the value {array[is_cut][0]}, whose fraction would be lost in its "
+                f"space's dtype {dtype}; declare the space with dtype=np.float32, or return the values as {dtype}"
             )
 
     def _compare_with_bounds(self, array: npt.NDArray[Any], space: spaces.Box | spaces.MultiBinary, path: str) -> None:
@@ -159,16 +164,9 @@ class ObservationChecker:
         with np.errstate(invalid="ignore"):
             is_outside = (array + margin < low) | (array - margin > high)
         if is_outside.any():
+            self._warned.add(path)
             problem = f"{array[is_outside][0]}, outside {_abbreviate(space)}; correct the bounds or the value"
-        elif np.dtype(space.dtype).kind in "iu" and array.dtype.kind == "f" and (array != np.rint(array)).any():
-            problem = (
-                f"{array[array != np.rint(array)][0]}, whose fraction is lost in the space's dtype {space.dtype}; "
-                "declare the space with dtype=np.float32"
-            )
-        else:
-            return
-        self._warned.add(path)
-        notify(f"{self._id}: observation{path} has the value {problem}", source=__name__)
+            notify(f"{self._id}: observation{path} has the value {problem}", source=__name__)
 
     def _error(self, path: str, found: str, declared: str) -> SimulatorError:
         return SimulatorError(

@@ -47,6 +47,7 @@ _ARBITRARY: Final = (
 """Gymnasium's wrappers that may depend on the scale. Its others stack, delay, convert or only watch."""
 _SMALL, _LARGE = 0.25, 2.0**20
 """Probes within and beyond the bounds of any clipping. Powers of two are exact in float32."""
+_EXPECTED: Final = "the model expects its output"
 _ATTRIBUTE: Final = "gala_normalisers"
 """The attribute of an instance that holds its `Normaliser`s, which can be read from a subprocess too."""
 
@@ -69,7 +70,7 @@ def bypass_normalisers(env: Any, *, observations: bool, rewards: bool = True) ->
     for chain, (signal, is_wanted) in itertools.product(_list_chains(env), wanted.items()):
         for index, layer in enumerate(chain):
             if isinstance(layer, _NORMALISERS[signal]) and getattr(layer, "update_running_mean", True):
-                obstacle = _bypass(layer, chain[:index], signal) if is_wanted else "the model expects its output"
+                obstacle = _bypass(layer, chain[:index], signal) if is_wanted else _EXPECTED
                 found[Normaliser(signal, obstacle)] = None
         statistics = "obs_rms" if signal == "observation" else "return_rms"
         if isinstance(chain[-1], vector.AsyncVectorEnv) and all(chain[-1].call("has_wrapper_attr", statistics)):
@@ -87,7 +88,7 @@ def read_normalisers(env: Any) -> tuple[Normaliser, ...]:
 
 
 def report_normalisers(environment_id: str, normalisers: Sequence[Normaliser]) -> None:
-    """Log a warning for each."""
+    """Give a notice for each. Raises: SimulatorError if one cannot be bypassed."""
     for signal, obstacle in normalisers:
         name, fault, result = {
             "observation": (
@@ -102,6 +103,11 @@ def report_normalisers(environment_id: str, normalisers: Sequence[Normaliser]) -
             if obstacle
             else f"is bypassed, with any clipping of its output, because the learner normalises {signal}s: {result}"
         )
+        if obstacle not in ("", _EXPECTED):
+            raise SimulatorError(
+                f"spec.environment.id: {environment_id}: {name} cannot be bypassed because {obstacle}, so {fault}; "
+                "remove it, since the learner normalises; or give it fixed statistics, with update_running_mean False"
+            )
         notify(f"{environment_id}: {name} {state}; remove it from the environment", source=__name__)
 
 

@@ -33,9 +33,10 @@ from gala_worker.environments.pool.failures import ProcessFailure, RestartBudget
 from gala_worker.environments.pool.worker import Answer, Command, Description, LogLine, ResetResult, encode
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.system import notices
+from gala_worker.system.identity import reads
 from gala_worker.system.processes import descriptors
 from gala_worker.system.processes.keeper import Keeper
-from gala_worker.system.user_code import packages, source_hashes
+from gala_worker.system.user_code import packages
 
 log = logging.getLogger(__name__)
 
@@ -290,7 +291,7 @@ class SimulatorProcess:
         assert self._connection is not None
         message = self._connection.recv_bytes()
         answer: Answer = pickle.loads(message) if message else Answer()  # from this learner's own process
-        source_hashes.of_children.update(answer.files)
+        reads.merge(answer.files)
         for line in answer.logs:
             if isinstance(line, LogLine):
                 self._owner.log(line)

@@ -36,11 +36,12 @@ from gala_worker.environments.pool.failures import ProcessFailure
 from gala_worker.environments.pool.journal import Journal
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.vector import VectorSimulators
+from gala_worker.system.identity import reads
 from gala_worker.system.lifecycle.slow_imports import exit_now
 from gala_worker.system.notices import Channel
 from gala_worker.system.processes import descriptors
 from gala_worker.system.processes.keeper import STACK_SIGNAL
-from gala_worker.system.user_code import fork_safety, packages, source_hashes, user_program
+from gala_worker.system.user_code import fork_safety, packages, user_program
 
 log = logging.getLogger(__name__)
 
@@ -111,8 +112,8 @@ class Answer(NamedTuple):
     """That of a `call` or `set_attr`, after which the process goes on."""
     failure: ProcessFailure | None = None
     logs: tuple[LogLine | Notice, ...] = ()
-    files: Mapping[str, str] = {}
-    """`source_hashes.list_files`, after an import. Any request may be the first to need a module."""
+    files: Mapping[str, reads.Read] = {}
+    """Any request may be the first to read a file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,7 +163,9 @@ def serve(connection: Connection[Any, Any], *, threads: int | None) -> NoReturn:
         faulthandler.register(STACK_SIGNAL, 2)
     _limit_threads(threads)
     user_program.host()
-    source_hashes.skip_inherited()
+    if reads.ENV_WATCH in os.environ:
+        reads.watch()
+        reads.take_news()  # a fork has its parent's
     channel = Channel()
     server = _Server(connection, channel)
     with channel, suppress(EOFError, ConnectionError):
@@ -219,7 +222,6 @@ class _Server:
         channel.connect(self._logs.append)
         self._simulators: VectorSimulators | None = None
         self._journal: Journal
-        self._imported = 0, list[str]()
         """The number of modules at the last answer, and the newest one."""
         self._unrelated = connections.list_sockets()
         """The sockets that the fork has inherited, and closed ones without which a reset has succeeded."""
@@ -250,8 +252,7 @@ class _Server:
 
     def _encode(self, answer: Answer) -> bytes:
         is_empty = answer.result is None and answer.error is None and answer.failure is None and not self._logs
-        before, self._imported = self._imported, (len(sys.modules), source_hashes.list_newest_modules(1))
-        files = {} if before == self._imported else source_hashes.list_files()
+        files = reads.take_news()
         if is_empty and not files:
             return b""
         return bytes(cloudpickle.dumps(answer._replace(logs=tuple(self._logs), files=files)))

@@ -25,11 +25,13 @@ from gala_worker.environments.spaces.observations import (
     walk_space,
 )
 from gala_worker.environments.spaces.packing import MaskedSpace, PackedSpace, RawSpace
+from gala_worker.environments.spaces.stored import OWN_SPACES, EnvironmentSpaces
 from gala_worker.environments.spaces.tensors import list_leaves, map_leaves
 from gala_worker.environments.spaces.tokens import Tokens
+from gala_worker.old_pickles import Migrated
 
 
-class SpaceAdapter:
+class SpaceAdapter(Migrated):
     """Converts an environment's observations and masks to a policy's rows, and the policy's actions back."""
 
     def __init__(
@@ -84,6 +86,8 @@ class SpaceAdapter:
         self.masked = self.has_mask_entry or (masked and self.can_mask)
         self.observation_space: spaces.Box = MaskedSpace(inner, self._checker.size) if self.masked else inner
         """The policy's observation space; see `Simulators.observation_space`."""
+        own = EnvironmentSpaces(self.environment_observation_space, self.environment_action_space, self.masked)
+        vars(self.observation_space)[OWN_SPACES] = own
         self.action_space, self._act = adapt_actions(environment_id, action_space)
 
     def __getstate__(self) -> dict[str, Any]:
@@ -91,9 +95,8 @@ class SpaceAdapter:
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Create the converters anew. Those of cloudpickle are bytecode, which crashes another version of Python."""
-        if layouts := (options := state["_options"]).pop("layouts", None):  # up to 0.8.0
-            options["order"] = tuple(tuple(str(each.get("key")) for each in layout or ()) for layout in layouts)
-        made = SpaceAdapter(state["environment_observation_space"], state["environment_action_space"], **options)
+        super().__setstate__(state)
+        made = self.copy()
         vars(self).update(vars(made) | state, _observe=made._observe, _act=made._act)
 
     @classmethod

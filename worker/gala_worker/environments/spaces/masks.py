@@ -24,6 +24,7 @@ from gala_worker.environments.spaces.actions import (
 )
 from gala_worker.environments.spaces.packing import Keys, Position
 from gala_worker.environments.spaces.tensors import list_leaves
+from gala_worker.old_pickles import Migrated
 
 MASK_KEY: Final = "action_mask"
 """The key of the mask in an info dictionary or a Dict observation."""
@@ -44,7 +45,7 @@ class _Misfit(Exception):
     """A mask does not fit the actions. The message says what was found."""
 
 
-class MaskChecker:
+class MaskChecker(Migrated):
     """Converts the masks that an environment gives to `Masks`, and checks them."""
 
     def __init__(
@@ -63,11 +64,6 @@ class MaskChecker:
         self._is_flat = np.array_equal(self._columns[()], np.arange(self._num_options))
         self._forces_on = False
         """Whether 1 is known to mean "on", as in Gymnasium. In masks that never have a 2, it can only mean "legal"."""
-
-    def __setstate__(self, state: dict[str, Any]) -> None:
-        """Derive the attributes anew if a pickled model of an earlier release has others."""
-        rebuilt = vars(MaskChecker(state["_id"], state["_space"]))
-        vars(self).update(state if state.keys() == rebuilt.keys() else rebuilt)
 
     def check_space(self, space: gymnasium.Space[Any]) -> None:
         """Raise SimulatorError unless `space`, that of the observations' mask entry, can hold a mask."""

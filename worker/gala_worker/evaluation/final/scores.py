@@ -104,8 +104,6 @@ class FinalScores:
                 results[mode] = result
                 card["evaluation"][mode] = result.document(by_episode=mode == "greedy")
                 self._notices += filter(None, itertools.starmap(parse_notice, result.describe_problems().items()))
-                shared = filter(result.servers.get, result.servers)
-                self._notices += (Notice(Kind.SHARED_SERVER, servers.describe_shared(server)) for server in shared)
                 self._save()
         sampled = results.get("sampled")
         ended = sampled and sampled.without_crashes()  # as the training's episodes
@@ -134,6 +132,9 @@ class FinalScores:
             self._can_continue = error.has_stepped and not isinstance(error, EvaluationHung)
             return None
         result = results[MODEL]
+        if (shared := next(filter(result.servers.get, result.servers), "")) and not self._spec.may_share_servers:
+            self._card[worker_status.EVALUATION_ERROR], self._can_continue = servers.describe_shared(shared), False
+            return None
         if (player, mode) != (FINAL, "greedy"):
             return result
         if result.blindness:

@@ -24,7 +24,7 @@ from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.evaluation.episodes import MAX_EPISODE_STEPS
 from gala_worker.evaluation.evaluators import Evaluator, Player
 from gala_worker.evaluation.models.model_choice import average_models, choose_models
-from gala_worker.evaluation.models.standing import Delivered, add_judgement, decide
+from gala_worker.evaluation.models.standing import Delivered, add_judgement, decide, describe_edit
 from gala_worker.gossip import history
 from gala_worker.observability import correction_record
 
@@ -54,6 +54,14 @@ def open_plan(run_dir: Path) -> RunPlan:
     code_file.select(run_dir, plan.spec.model_dump(mode="json"))
     activation.select(run_dir, plan.spec)
     return plan_file.migrate(plan, run_dir)
+
+
+def read_any_model(run_dir: Path) -> tuple[Path, model_file.StoredModel | None]:
+    """Return a run's final or else its best model, for its description; without one, the folder and None."""
+    files = (run_dir / folder / names.MODEL_FILE for folder in (names.FINAL_DIRECTORY, names.BEST_DIRECTORY))
+    with translate_read_errors(run_dir):
+        file = next(filter(Path.is_file, files), None)
+    return (run_dir, None) if file is None else (file, model_file.read_model(file))
 
 
 def enter_code_folder() -> None:
@@ -110,7 +118,7 @@ def _guard(evaluator: Evaluator, run_dir: Path, plan: RunPlan, source: ModelSour
     record = correction_record.complete_record(source.record, run_dir)
     if not isinstance(evaluator, Player):
         return source._replace(record=record)
-    standing = decide(record, controller, evaluator.policy, "--trained", trained=trained)
+    standing = decide(record, describe_edit(record, controller), evaluator.policy, "--trained", trained=trained)
     words = source.words + " (the controller itself)" * standing.guard.blocks_all
     return ModelSource(words, source.steps, record, standing)
 

@@ -15,7 +15,7 @@ from gala_worker.checkpointing.model_file import FALLBACK, JUDGEMENT
 from gala_worker.model.guard import Guard, estimate_ranges
 from gala_worker.model.policy import PolicyNetwork
 from gala_worker.observability.correction_record import CONTROLLER, KEY, make_guard
-from gala_worker.system.user_code.controller_hashes import describe_change
+from gala_worker.system.identity.controller import describe_change
 
 _OF_VERDICT: Final = (
     *("id", "verdict", "difference", "differenceLow", "differenceHigh", "pairedEpisodes", comparison.GAIN),
@@ -50,17 +50,13 @@ class Delivered(NamedTuple):
 
 
 def decide(
-    record: Mapping[str, Any], controller: Controller, policy: PolicyNetwork | None, option: str, *, trained: bool
+    record: Mapping[str, Any], edit: str, policy: PolicyNetwork | None, option: str, *, trained: bool
 ) -> Delivered:
-    """Let a correction act only after the verdict `better` with this controller, or if the user's `option` asks.
+    """Let a correction act only after the verdict `better` with no `edit` of its controller, or if `option` asks.
 
     Sets the guard of `policy`, which a custom trainer lacks.
     """
-    found, edit, guard = (
-        mapping(record, JUDGEMENT, comparison.KEY),
-        describe_edit(record, controller),
-        make_guard(record),
-    )
+    found, guard = mapping(record, JUDGEMENT, comparison.KEY), make_guard(record)
     obstacle = edit or text(record, FALLBACK) or ("" if found else "it has no verdict")
     if policy is not None and not guard.ranges:
         guard = replace(guard, ranges=estimate_ranges(policy))

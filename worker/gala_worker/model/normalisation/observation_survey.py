@@ -11,6 +11,7 @@ from torch import Tensor
 
 from gala.errors import SimulatorError
 from gala.processes.restarts import REFUSAL
+from gala_worker.old_pickles import Migrated
 from gala_worker.system.notices import notify
 
 ROWS: Final = 2048
@@ -30,10 +31,8 @@ MIN_SHARE: Final = 1e-3
 MAX_LISTED: Final = 8
 
 
-class ObservationSurvey:
+class ObservationSurvey(Migrated):
     """Collects a sample, and then warns of such entries by position, or refuses the environment."""
-
-    _is_relative = False  # pickles of 0.6.0 lack it
 
     def __init__(self, *, is_relative: bool = False) -> None:
         """`is_relative` is that of the normalisation."""

@@ -10,6 +10,7 @@ import torch
 from torch import Tensor, nn
 
 from gala_worker.model.normalisation.observation_survey import MAX_MAGNITUDE, MAX_READING, ObservationSurvey
+from gala_worker.old_pickles import Migrated
 
 CLIP = 10.0
 EPSILON = 1e-8
@@ -80,7 +81,7 @@ def _merge(*moments: Any) -> tuple[Any, Any, Any]:
     return total, mean + delta * share, variance
 
 
-class RunningNormalisation(nn.Module):
+class RunningNormalisation(Migrated, nn.Module):
     """Scales observations to mean 0 and variance 1 using running statistics, and clips them to [-10, 10].
 
     A value that is not finite, or is `MAX_MAGNITUDE` or more in an entry of a smaller usual size, is a missing reading.
@@ -94,7 +95,6 @@ class RunningNormalisation(nn.Module):
     variance: Tensor
     count: Tensor
 
-    _is_relative = False  # pickles of 0.6.0 lack it
     _huge: Tensor | None = None
     """[3, D], the count, the least and the largest size of this process's values from `MAX_MAGNITUDE` on."""
 

@@ -23,14 +23,12 @@ import torch
 from torch import Tensor
 
 from gala.errors import SimulatorError, describe_exception
-from gala.formats.notices import Kind
 from gala.processes.restarts import REFUSAL
 from gala_worker.algorithms.base import UpdateResult
 from gala_worker.evaluation.checks.differences import compare_outputs
 from gala_worker.model import PolicyNetwork
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Consumer
-from gala_worker.system.notices import notify
 from gala_worker.training.checks.base import Check, Training
 from gala_worker.training.policy.fresh_policy import FreshPolicy, compute_stored_outputs
 
@@ -58,6 +56,7 @@ class NetworkChecks(Check):
         self._updates, self._due_updates = 0, 1
         self._due_time = self._stored_due_time = time.monotonic() + INTERVAL_SECONDS
         self._loading: threading.Thread | None = None
+        self._refusal: SimulatorError | None = None
 
     def on_update(self, training: Training, update: UpdateResult | None) -> None:
         """Count an update, or an actor's rollout, and run the checks that are due."""
@@ -69,12 +68,16 @@ class NetworkChecks(Check):
             self._due_updates, self._due_time = 2 * self._updates, now + INTERVAL_SECONDS
             is_long = 1.0 - progress >= MIN_REMAINING * (progress - self._first_progress)
             self._check(with_stored_model=now >= self._stored_due_time and is_long)
+        if self._refusal is not None:
+            raise self._refusal
 
     def on_end(self, training: Training, give_up: Callable[[], bool]) -> None:
-        """Check the stored model, and wait for that unless `give_up` returns true. No refusal may cost the model."""
+        """Check the stored model, and wait for that unless `give_up` returns true. Raises: SimulatorError."""
         self._wait(give_up)
         self._check(with_stored_model=True, may_refuse=False)
         self._wait(give_up)
+        if self._refusal is not None:
+            raise self._refusal
 
     def _wait(self, give_up: Callable[[], bool]) -> None:
         while self._loading is not None and self._loading.is_alive() and not give_up():
@@ -122,10 +125,9 @@ class NetworkChecks(Check):
         stored = fresh.ask(question)
         fresh.close()  # a forward pass may have left state in the copy
         if stored is not None and (difference := compare_outputs(self._policy.actions, live, stored)).is_significant:
-            notify(
+            self._refusal = SimulatorError(
                 f"spec.policy.network: the stored model, loaded afresh, acts differently from the network that was "
-                f"trained ({difference}), so its score may be far lower. Likely causes: state or unseeded random "
+                f"trained ({difference}), so it would be useless. Likely causes: state or unseeded random "
                 "numbers in plain attributes or global variables, which register_buffer would store; a buffer that is "
-                "replaced instead of updated in place; or layers that change with eval()",
-                Kind.STORED_MODEL_DIFFERS,
+                f"replaced instead of updated in place; or layers that change with eval(){REFUSAL}"
             )

@@ -29,8 +29,8 @@ from gala.support import atomic
 from gala_worker.algorithms.replay.steps.buffer import Steps
 from gala_worker.algorithms.replay.steps.episodes import EpisodeCounter
 
-FORMAT: Final = "gala-replay/4"
-_ARRAYS: Final = {"gala-replay/1": 7, "gala-replay/2": 9, "gala-replay/3": 9, FORMAT: 10}
+FORMAT: Final = "gala-replay/5"
+_ARRAYS: Final = {"gala-replay/1": 7, "gala-replay/2": 9, "gala-replay/3": 9, "gala-replay/4": 10, FORMAT: 10}
 """By format, the number of the first fields of `Steps` that a part has."""
 
 
@@ -42,7 +42,7 @@ class PartRecord(NamedTuple):
     made: int
     """The steps that the learner made for it, with those that it did not keep."""
     code: Mapping[str, str] | None = None
-    """`SourceHashes.read`; None in the first format."""
+    """`CodeRecord.read`; None in the first format."""
     task: str = ""
     """The name that a callback has given to the task."""
     replaced: Mapping[str, tuple[str, int]] = {}
@@ -50,7 +50,9 @@ class PartRecord(NamedTuple):
     lost: int = 0
     """`ReplayStore.count_lost`."""
     callbacks: Mapping[str, tuple[str, list[str]]] | None = None
-    """`SourceHashes.read_callbacks`; None in the first two formats."""
+    """`CodeRecord.read_callbacks`; None in the first two formats."""
+    has_data: bool = False
+    """Whether `code` has the files of data too, as it does from format 5 on."""
 
 
 class BufferPart(NamedTuple):
@@ -122,7 +124,7 @@ def migrate(name: str, metadata: Mapping[str, str], arrays: list[Any]) -> tuple[
         record = PartRecord(json.loads(metadata["spaces"]), int(metadata["made"]))
     else:
         record = PartRecord(**json.loads(metadata["record"]))
-    if not arrays or metadata["format"] == FORMAT:
+    if len(arrays) in (0, _ARRAYS[FORMAT]):
         return record, arrays
     before, after = (each.reshape(len(each), -1).view(np.uint8) for each in (arrays[0], arrays[4]))  # NaN equals NaN
     if metadata["format"] == "gala-replay/1":

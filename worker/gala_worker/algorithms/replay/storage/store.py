@@ -31,8 +31,8 @@ from gala_worker.algorithms.replay.storage import tally
 from gala_worker.algorithms.replay.storage.parts import BufferPart, PartRecord, read_part, read_record, write_part
 from gala_worker.algorithms.replay.storage.stale_steps import FIELD, MAX_SHOWN, StaleSteps
 from gala_worker.checkpointing.state import Counters
+from gala_worker.system.identity.record import CodeRecord
 from gala_worker.system.notices import notify
-from gala_worker.system.user_code.source_hashes import SourceHashes
 
 MAX_PART_BYTES: Final = 64 << 20
 """It bounds the memory that a write takes, and the steps that one damaged file costs."""
@@ -55,7 +55,7 @@ class ReplayStore:
         counters: Counters,
         buffer: ReplayBuffer,
         spaces: Mapping[str, Any],
-        sources: SourceHashes,
+        sources: CodeRecord,
         convert: Callable[[Steps], Steps],
         task: str | None,
     ) -> None:
@@ -138,7 +138,7 @@ class ReplayStore:
         others = self._list(mine=False)
         self._read_last_records(replay_files.sort_parts([*self._list(), *others]))
         stale, of_others = StaleSteps(self._sources, self._drops), StaleSteps(self._sources, self._drops)
-        successor, before = self._find_successor([*self._list(), *others]), self._buffer.added
+        before = self._buffer.added
         for path in (*new, *others):
             if (is_borrowed := not self._is_mine(path)) and (len(self._buffer) >= least or path in self._made):
                 continue
@@ -152,20 +152,12 @@ class ReplayStore:
                 continue
             self._made[path] = record.made
             judge = of_others if is_borrowed else stale
-            if not judge.leaves_out(steps.size, record, task=self.task or "", successor=successor):
+            if not judge.leaves_out(steps.size, record, task=self.task or ""):
                 self._add(steps)
             self._next_first = max(self._next_first, int(Path(path).name.partition("-")[0]) + steps.size)
         self.stale += stale.steps
         stale.report(f"learner {self._rank}")
         return self._buffer.added > before
-
-    def _find_successor(self, paths: list[str]) -> PartRecord | None:
-        """Return the oldest record of the present format."""
-        for path in reversed(replay_files.sort_parts(paths)):
-            with suppress(CheckpointError):
-                if (record := read_record(self._run_dir / path)).callbacks is not None:
-                    return record
-        return None
 
     def _add(self, steps: Steps) -> None:
         buffer = self._buffer
@@ -218,7 +210,7 @@ class ReplayStore:
         )
         code, callbacks = self._sources.read(), self._sources.read_callbacks()
         record = PartRecord(self._spaces, made, code, self.task or "", self._replaced, self._reported, callbacks)
-        write_part(self._run_dir / path, BufferPart(steps, record), self._peaks)
+        write_part(self._run_dir / path, BufferPart(steps, record._replace(has_data=True)), self._peaks)
         self._made[path], self.rejected, self.task = made, 0, record.task
         self._saved, self._next_first = self._saved + steps.size, self._next_first + steps.size
 

@@ -20,6 +20,7 @@ from gala_worker.environments.spaces.actions import adapt_actions
 from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker, sample_legal_actions
 from gala_worker.environments.spaces.observations import abbreviate_space
 from gala_worker.environments.spaces.tensors import select_action, to_host
+from gala_worker.old_pickles import Migrated
 from gala_worker.system.user_code.user_modules import import_object
 
 FIELD: Final = "spec.environment.controller"
@@ -28,13 +29,15 @@ FIELD: Final = "spec.environment.controller"
 class DeclaredController:
     """The imported function, class or object. It has no state itself."""
 
-    def __init__(self, declared: Controller) -> None:
-        """Import it, and compare its parameters with the kwargs. Nothing is called. Raises: SimulatorError."""
+    def __init__(self, declared: Controller, given: Any = None) -> None:
+        """Import it unless `given`, and compare its parameters with the kwargs. Raises: SimulatorError."""
         self.id, self._kwargs = declared.id, declared.kwargs
         self.reads_simulator = self.has_state = self._is_factory = False
-        if self.id in ("zero", "random"):
+        if given is not None:
+            self.id = f"{getattr(given, '__module__', '')}:{getattr(given, '__name__', type(given).__name__)}"
+        elif self.id in ("zero", "random"):
             return
-        inner = self._target = import_object(f"{FIELD}.id", self.id)
+        inner = self._target = import_object(f"{FIELD}.id", self.id) if given is None else given
         while isinstance(inner, functools.partial):
             inner = inner.func
         if not callable(inner):
@@ -105,7 +108,7 @@ def _list_required(function: Any, given: Mapping[str, Any]) -> list[str]:
     ]
 
 
-class RunningController:
+class RunningController(Migrated):
     """The controller of one simulator. Call `reset` after each reset of that."""
 
     listener: ClassVar[Callable[[RunningController, Any, Any], Any] | None] = None
@@ -124,10 +127,6 @@ class RunningController:
         """Those that it has begun."""
         self.unclipped: list[tuple[Any, spaces.Box]] = []
         """The parts of the latest action that belong to a Box, as the user's code gave them."""
-
-    def __setstate__(self, state: dict[str, Any]) -> None:
-        renamed = {"_declared": "declared", "_space": "space", "_env": "env"}  # in a model that 0.8.0 pickled
-        vars(self).update({renamed.get(name, name): value for name, value in state.items()})
 
     def reset(self, seed: int | None = None) -> None:
         """Begin an episode. `seed` is the simulator's, from which the random actions follow."""

@@ -2,7 +2,8 @@
 
 A file often holds the simulator too, so only those top-level statements count that define the controller and the names
 that it uses, through all of the user's modules. Folders, comments and the versions of Python and of libraries do not.
-The numbers in those globals count as well, and so do the data files that the statements and the kwargs name.
+The numbers in those globals count as well, and so do the data files that the statements and the kwargs name, and those
+that its calls have read.
 """
 
 import ast
@@ -24,12 +25,13 @@ from gala.code.activation import extend_import_path
 from gala.pickled import code_file
 from gala.spec import Controller
 from gala.spec.credentials import hide_credentials
-from gala_worker.system.user_code.pickled_hashes import PickledHash, hash_bytes
-from gala_worker.system.user_code.source_hashes import is_installed
+from gala_worker.system.identity import reads
+from gala_worker.system.identity.objects import PickledHash
+from gala_worker.system.identity.reads import hash_bytes
 
 TOLERANCE: Final = 1e-6
 """A gain that is computed at the import has other rounding errors on another machine."""
-_VALUE, _FILE = "the value of ", "'s file "
+_VALUE, _FILE, _READ, _SCRIPT = "the value of ", "'s file ", "its data ", "the script's "
 _WRITES: Final = re.compile(r"write|save|dump|to_csv|FileHandler|basicConfig|open\(.*'[wa][bt+]*'")
 _Code = list[tuple[str, Path, str]]
 """The name, the folder and the text of each statement."""
@@ -42,9 +44,10 @@ def identify_controller(controller: Controller) -> dict[str, str | float]:
     found: dict[str, str | float] = {"its id": controller.id, "its kwargs": hash_bytes(kwargs.encode())}
     module, _, name = controller.id.partition(":")
     pending, seen = [f"{module}.{name}"] if name else [], set()
-    if module == code_file.MODULE:
+    if module == code_file.MODULE and not code_file.is_for_another_python():
         pickled = PickledHash(name)
-        found[f"the script's {name}"], pending = pickled.text, [*pickled.imports]
+        found |= {_SCRIPT + name: pickled.text, code_file.FILE: reads.hash_file(code_file.find_file() or Path())}
+        pending = [*pickled.imports]
     code: _Code = [("the controller", Path(), repr(public))]
     while pending:
         if (dotted := pending.pop()) not in seen:
@@ -53,6 +56,12 @@ def identify_controller(controller: Controller) -> dict[str, str | float]:
                 pending += _follow(dotted, module.partition(".")[0], found, code)
     is_logging = any(_WRITES.search(text) for *_, text in code)  # then a file may be its output
     return found if is_logging else found | dict(_hash_files(code))
+
+
+def identify_data() -> dict[str, str]:
+    """Return further entries of that result: the files of data that the controller's calls have read so far."""
+    inputs = reads.list_inputs(reads.CONTROLLER).items()
+    return {_READ + reads.name_file(file): text for file, text in inputs if file.suffix != ".py"}
 
 
 def _hash_files(code: _Code) -> Iterator[tuple[str, str]]:
@@ -67,6 +76,15 @@ def _hash_files(code: _Code) -> Iterator[tuple[str, str]]:
 def describe_change(trained: Mapping[str, Any], controller: Controller) -> str:
     """Return a sentence if `controller` is not that of an earlier `identify_controller`; else ""."""
     now = identify_controller(controller) if trained else {}
+    now |= {
+        name: text
+        for name in trained
+        if name.startswith(_READ) and (text := reads.hash_named(name.removeprefix(_READ)))
+    }
+    if (script := _SCRIPT + (own := controller.id.partition(":")[2])) in now:
+        is_same_file = now.pop(code_file.FILE) == trained.get(code_file.FILE)  # whichever Python reads it
+        if is_same_file or (now[script] != trained.get(script) == PickledHash(own, by_bytecode=True).text):
+            del now[script]
     # A global's numbers say more than the file that they come from.
     known = (
         name
@@ -93,7 +111,7 @@ def _follow(dotted: str, own_package: str, found: dict[str, str | float], code: 
     sources = ((cut, modules.find_file(roots, ".".join(parts[:cut]))) for cut in range(len(parts), 0, -1))
     cut, file = next((each for each in sources if each[1]), (0, None))
     module, name, rest = ".".join(parts[:cut]), ".".join(parts[: cut + 1]), parts[cut:]
-    if file is None or (parts[0] != own_package and is_installed(module, str(file))):
+    if file is None or (parts[0] != own_package and reads.is_installed(file)):
         return
     package, tree = module if file.name == modules.PACKAGE_FILE else module.rpartition(".")[0], _parse(file)
     definitions: list[object] = []

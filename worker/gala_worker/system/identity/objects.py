@@ -1,34 +1,30 @@
 """Hashes of a script's classes and functions with all that they hold. Their pickle differs in every process."""
 
 import dis
-import hashlib
 import random
 from collections.abc import Iterator
 from operator import methodcaller
 from sys import modules
-from types import CodeType, FunctionType, ModuleType, SimpleNamespace
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
 import numpy as np
 
 from gala.pickled import code_file
 from gala.pickled._originals import Copy
+from gala.pickled._sources import get_text
+from gala_worker.system.identity.reads import hash_bytes
 
 _UNSTABLE: Final = {"__firstlineno__", "__slotnames__", "__doc__", "_abc_impl", "__dict__", "__weakref__"}
 """Attributes of a class that tell nothing of its behaviour, and may differ between processes."""
 
 
-def hash_bytes(content: bytes) -> str:
-    """Return 16 hexadecimal digits."""
-    return hashlib.sha256(content).hexdigest()[:16]
-
-
 class PickledHash:
     """The hash of an object in the run's code.pkl, and the modules that it `imports`."""
 
-    def __init__(self, name: str, *, is_whole: bool = True) -> None:
-        """Unless it `is_whole`, it is that of `gala-replay/2`, which passes over libraries' objects."""
-        self._is_whole, self.imports = is_whole, set[str]()
+    def __init__(self, name: str, *, by_bytecode: bool = False) -> None:
+        """Code counts `by_bytecode` in the records of 0.9.0, and where it is stored without its source."""
+        self._by_bytecode, self.imports = by_bytecode, set[str]()
         with code_file.use_new_copies():  # the simulators' may have changed
             target = code_file.find_object(name)
         try:
@@ -42,49 +38,26 @@ class PickledHash:
             case str() | bytes() | int() | float():
                 yield repr(value)
             case np.ndarray() | np.generic() if value.dtype != object:
-                yield hash_bytes(value.tobytes()) + f"{value.dtype}{value.shape}" * self._is_whole
+                yield hash_bytes(value.tobytes()) + f"{value.dtype}{value.shape}"
             case _ if id(value) in seen:
-                yield from [f"number {seen[id(value)][0]} again"] * self._is_whole
+                yield f"number {seen[id(value)][0]} again"
             case set() | frozenset():
-                members = sorted([*self._describe(each, {})] for each in value)
-                yield from [repr(members)] if self._is_whole else sorted(text for each in members for text in each)
+                yield repr(sorted([*self._describe(each, {})] for each in value))
             case type() | FunctionType() if self._is_imported(value):
                 self.imports.add(value.__module__)
-                yield f"{value.__module__}.{value.__qualname__}" if self._is_whole else value.__name__
-            case _ if self._is_whole:
-                inner = self._list_all_parts(value)
-                yield str(len(inner))
+                yield f"{value.__module__}.{value.__qualname__}"
             case _:
                 inner = self._list_parts(value)
+                yield str(len(inner))
         if not isinstance(value, str | bytes | int | float | tuple | set | frozenset | None):
             seen.setdefault(id(value), (len(seen), value))
         for each in inner:
             yield from self._describe(each, seen)
 
     def _is_imported(self, value: type | FunctionType) -> bool:
-        is_local = self._is_whole and "<" in value.__qualname__
-        return value.__module__ != "__main__" and value.__module__ in modules and not is_local
+        return value.__module__ != "__main__" and value.__module__ in modules and "<" not in value.__qualname__
 
     def _list_parts(self, value: Any) -> list[object]:
-        match value:
-            case type():
-                return [value.__bases__, {key: each for key, each in vars(value).items() if key != "__firstlineno__"}]
-            case CodeType():
-                return [value.co_code, value.co_names, value.co_consts]
-            case FunctionType():
-                used = {key: value.__globals__.get(key) for key in _list_names(value.__code__)}
-                cells = [cell.cell_contents for cell in value.__closure__ or ()]
-                return [value.__code__, value.__defaults__, value.__kwdefaults__, cells, used]
-            case staticmethod() | classmethod() | property():
-                return [value.fget if isinstance(value, property) else value.__func__]
-            case dict():
-                return [(key, value[key]) for key in sorted(value, key=str)]
-            case list() | tuple():
-                return [*value]
-        is_own = isinstance(value, SimpleNamespace) or not self._is_imported(type(value))
-        return [type(value), getattr(value, "__dict__", None)] if is_own else []
-
-    def _list_all_parts(self, value: Any) -> list[object]:
         """Return what a pickle would hold. The state of a random generator is no part of a task."""
         from cloudpickle import Pickler
 
@@ -100,9 +73,17 @@ class PickledHash:
                 return [value.__name__] if value.__name__ in modules else [own]
             case CodeType():
                 self.imports.update(it.argval for it in dis.get_instructions(value) if it.opname == "IMPORT_NAME")
-                return [*self._list_parts(value), value.co_varnames[: value.co_argcount + value.co_kwonlyargcount]]
-            case _ if type(value) in (FunctionType, dict, list, tuple):
-                return self._list_parts(value)
+                arguments = value.co_varnames[: value.co_argcount + value.co_kwonlyargcount]
+                text = None if self._by_bytecode else get_text(value)
+                return [text] if text else [value.co_code, value.co_names, value.co_consts, arguments]
+            case FunctionType():
+                used = {key: value.__globals__.get(key) for key in _list_names(value.__code__)}
+                cells = [cell.cell_contents for cell in value.__closure__ or ()]
+                return [value.__code__, value.__defaults__, value.__kwdefaults__, cells, used]
+            case dict() if type(value) is dict:
+                return [(key, value[key]) for key in sorted(value, key=str)]
+            case _ if type(value) in (list, tuple):
+                return [*value]
             case _ if "torch" in modules and isinstance(value, modules["torch"].Tensor):  # its pickle has an address
                 return [value.detach().cpu().double().numpy()]
         reduced = Pickler.dispatch_table.get(type(value), methodcaller("__reduce_ex__", 4))(value)
