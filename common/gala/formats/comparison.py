@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from gala.scores import decimal_places
+from gala.scores import decimal_places, format_score
 from gala.support.plural import format_plural
 from gala.support.safe_json import array, count, mapping, number, text
 
@@ -32,6 +32,8 @@ INFO_DIFFERENCES: Final = "infoDifferences"
 """By `info` value, the `difference` with the ends of its interval."""
 TRAINING: Final = "training"
 """In a card and in train records, holds the `episodes` of the training, and those with each of the `MISHAPS`."""
+LEAST_MEAN: Final = "leastMeanReturn"
+"""In an evaluation whose episodes have missed the training's rare losses, the lowest mean that those could give."""
 MISHAPS: Final = {
     "brokenLimits": "broke a limit",
     "controllerFailures": "made the controller fail",
@@ -72,6 +74,15 @@ def describe_training(card: Mapping[str, Any]) -> str:
         return ""
     found = [f"{each:,} {words}" for key, words in MISHAPS.items() if (each := count(card, TRAINING, key))]
     return f"of {format_plural(episodes, 'episode')}, {', '.join(found) or 'none broke a limit or ended early'}"
+
+
+def describe_least_mean(result: Mapping[str, Any]) -> str:
+    """Return an evaluation's `LEAST_MEAN` in words; empty if it has none."""
+    if (least := number(result, LEAST_MEAN)) is None:
+        return ""
+    return (
+        f"may be as low as {format_score(least)}, since these episodes are too few to meet the training's rare losses"
+    )
 
 
 def list_price(found: Mapping[str, Any]) -> list[tuple[str, str]]:

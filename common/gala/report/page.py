@@ -10,6 +10,7 @@ from html import escape
 from importlib import resources
 
 from gala.display.table import RunSnapshot
+from gala.formats.comparison import describe_least_mean
 from gala.formats.worker_status import DISCARDED_STEPS, INFO, SUCCESS_RATE
 from gala.report.disagreement_bound import compute_disagreement_bound
 from gala.report.facts import (
@@ -199,6 +200,7 @@ def _describe_score(score: Record) -> str:
     deviation, of_human = get_number(score, "stdReturn"), get_number(score, "humanNormalised")
     parts = [format_deviation(deviation, get_number(score, "meanReturn"))] if not math.isnan(deviation) else []
     parts += [format_plural(count, "episode")] if (count := get_integer(score, "episodes")) else []
+    parts += filter(None, [describe_least_mean(score)])
     parts += [f"{format_percent(of_human)} of human"] if not math.isnan(of_human) else []
     parts += [f"at {format_compact(get_number(score, 'globalSteps'))}"] if not score.get("final") else []
     return " · ".join(parts)

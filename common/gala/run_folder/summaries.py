@@ -332,6 +332,8 @@ def format_evaluation(result: Mapping[str, Any]) -> str:
     if (success := number(result, worker_status.SUCCESS_RATE)) is not None:
         line += f", success {success:.0%}"
     line += format_info(result)
+    if least := comparison.describe_least_mean(result):
+        line += f"; it {least}"
     if crashed := count(result, "crashedEpisodes"):
         line += f"; the simulator failed in {crashed:,} of them"
     if cut := count(result, "cutEpisodes"):

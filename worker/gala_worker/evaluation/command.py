@@ -27,6 +27,7 @@ from gala.formats import comparison, simulator_restarts, worker_status
 from gala.run_folder.summaries import describe_judgement, format_evaluation
 from gala.spec.evaluation import FINAL_EPISODES
 from gala.support import safe_json
+from gala_worker.evaluation.final.verdict import bound_score
 from gala_worker.evaluation.results.progress import throttle
 from gala_worker.evaluation.settings import apply_settings
 from gala_worker.system.lifecycle.entrypoint import run_command
@@ -127,6 +128,7 @@ def _evaluate(options: argparse.Namespace) -> None:
         )
         printed |= {"run": plan.run_name, "environment": result.environment_id, "source": source.words, "seed": seed}
         printed |= {"settings": options.set} | result.document(by_episode=True) | judged
+        printed |= bound_score(training, result.returns)
         if standing := source.standing:
             printed |= {"isController": standing.guard.blocks_all, "warnings": standing.warnings}
             sys.stderr.writelines(f"warning: {each}\n" for each in standing.warnings)
@@ -134,6 +136,7 @@ def _evaluate(options: argparse.Namespace) -> None:
             _print_scores(plan.run_name, source.words, result, max(episodes, MAX_ROWS))
             repeat = [("seed", f"--seed {seed} plays these episodes again")] if spec.trainer is None else []
             lines = [*(("setting", each) for each in options.set), *repeat, *describe_judgement(judged)]
+            lines += [("mean return", words)] if (words := comparison.describe_least_mean(printed)) else []
             lines += [("model", standing.words)] if standing and not standing.guard.blocks_all else []
             sys.stdout.writelines(f"{label}: {words}\n" for label, words in lines)
         if options.video is not None:

@@ -25,7 +25,11 @@ class Mishaps:
     """One learner's tally, which continues that of its last record."""
 
     def __init__(self, spec: RunSpec, record: Mapping[str, Any]) -> None:
-        self._is_kept = spec.trainer is None and bool(spec.environment.controller or spec.evaluation.limits)
+        self._is_kept, self._is_counted = (
+            spec.trainer is None,
+            bool(spec.environment.controller or spec.evaluation.limits),
+        )
+        """Every run ranks its returns, which bound its score."""
         self._limited = [limits.name_breaches(limit.key)[0] for limit in spec.evaluation.limits or ()]
         self._first_share, earlier = 0.0 if spec.environment.corrected else 0.5, mapping(record, comparison.TRAINING)
         """A new policy's returns are ranked only in the second half of its training."""
@@ -36,13 +40,13 @@ class Mishaps:
         """Add episodes that have ended at this share of the run's steps."""
         if not self._is_kept or not episodes:
             return
-        for each in episodes:
+        for each in episodes if self._is_counted else ():
             has_failed, self._longest = each.info.get(limits.CONTROLLER_FAILED), max(self._longest, each.steps)
             is_early = each.steps < self._longest and not each.success and not has_failed
             found = any(map(each.info.get, self._limited)), has_failed, is_early
             self._counts.update(key for key, holds in zip(comparison.MISHAPS, found, strict=True) if holds)
         returns = [each.return_ for each in episodes if number(each.return_) is not None]
-        self._counts.update({"episodes": len(episodes), RANKED: len(returns)})
+        self._counts.update({"episodes": len(episodes) * self._is_counted, RANKED: len(returns)})
         self._lowest = heapq.nsmallest(MAX_LOWEST, self._lowest + returns)
         if progress < self._first_share:
             self._counts[RANKED], self._lowest = 0, []

@@ -103,13 +103,15 @@ class FinalScores:
             if (result := self._score(process, FINAL, mode, model)) is not None:
                 results[mode] = result
                 card["evaluation"][mode] = result.document(by_episode=mode == "greedy")
+                card["evaluation"][mode] |= verdict.bound_score(mapping(card, comparison.TRAINING), result.returns)
                 self._notices += filter(None, itertools.starmap(parse_notice, result.describe_problems().items()))
                 self._save()
         sampled = results.get("sampled")
         ended = sampled and sampled.without_crashes()  # as the training's episodes
         self._notices += agreement.check_final_score(self._run_dir, self._plan, card["averaged"], ended)
         if not self._spec.environment.corrected:  # its sampled actions have no verdict
-            self._notices += agreement.check_modes(results.get("greedy"), sampled)
+            is_bounded = comparison.LEAST_MEAN in mapping(card, "evaluation", "sampled")
+            self._notices += agreement.check_modes(results.get("greedy"), None if is_bounded else sampled)
         if best is not None and "greedy" in results:
             # The best of many noisy scores is biased upwards, so compare on the final model's episodes.
             result, final = self._score(process, BEST, "greedy", best), results["greedy"]

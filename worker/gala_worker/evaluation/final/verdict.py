@@ -36,6 +36,8 @@ ROUNDING: Final = 1e-6
 """Returns that differ by less than this fraction are equal: the same actions in another precision can cause it."""
 MAX_GAIN: Final = 10.0
 """A larger share says only that the controller's mean is near 0, and is left out."""
+MIN_LOSS: Final = 0.1
+"""Disasters bound a score only if they could cost this share of it."""
 DISASTER_SPREADS: Final = 10.0
 """A training episode is a disaster if it is this many interquartile ranges below the lower quartile."""
 
@@ -68,19 +70,33 @@ def measure_difference(pairs: Sequence[tuple[float, float]]) -> dict[str, float]
     return {"difference": mean, "differenceLow": min(low, mean), "differenceHigh": max(high, mean)}
 
 
-def count_unmet_disasters(training: Mapping[str, Any], returns: Sequence[float], gain: float) -> int:
-    """Return the training's disasters that the model's `returns` are too few to meet, if they could outweigh `gain`.
+def _list_unmet_depths(training: Mapping[str, Any], returns: Sequence[float], least: float) -> list[float]:
+    """Return how far those of the training's disasters fell that are deeper than `least`, and that `returns` miss.
 
     A disaster is met by an episode that falls half as far below its median. Those that are frequent enough to have
     been met came from the exploration, or from an earlier policy.
     """
     if not (quartiles := array(training, mishaps.QUARTILES)):
-        return 0
+        return []
     (low, median, high), rate = quartiles, limits.find_allowed_rate(len(returns))
     depths = (median - each for each in training[mishaps.LOWEST] if each < low - DISASTER_SPREADS * (high - low))
-    least = max(2 * (statistics.median(returns) - min(returns)), gain / rate)
-    unmet = sum(depth > least for depth in depths)
-    return unmet if unmet < min(2 * rate * training[mishaps.RANKED], mishaps.MAX_LOWEST) else 0
+    unmet = [each for each in depths if each > max(least, 2 * (statistics.median(returns) - min(returns)))]
+    return unmet if len(unmet) < 2 * rate * training[mishaps.RANKED] else []
+
+
+def count_unmet_disasters(training: Mapping[str, Any], returns: Sequence[float], gain: float) -> int:
+    """Return the training's disasters that the model's `returns` are too few to meet, if they could outweigh `gain`."""
+    unmet = len(_list_unmet_depths(training, returns, gain / limits.find_allowed_rate(len(returns))))
+    return unmet if unmet < mishaps.MAX_LOWEST else 0
+
+
+def bound_score(training: Mapping[str, Any], returns: Sequence[float]) -> dict[str, float]:
+    """Return an evaluation's key for the lowest mean that disasters could give, at the rate that `returns` allow."""
+    if not returns or not all(map(math.isfinite, returns)):
+        return {}
+    mean, rate = statistics.mean(returns), limits.find_allowed_rate(len(returns))
+    depths = _list_unmet_depths(training, returns, MIN_LOSS * abs(mean) / rate)
+    return {comparison.LEAST_MEAN: mean - rate * statistics.mean(depths)} if depths else {}
 
 
 def judge(
