@@ -223,11 +223,14 @@ def describe_installation(extra: str) -> str:
     return f"install it with: pip install 'PATH[{extra}]', where PATH is GALA's source folder or wheel"
 
 
-def require_extra(extra: str, command: str) -> None:
+def require_extra(extra: str, command: str, *, with_atari: bool = True) -> None:
     """Raise UsageError if an extra that `command` needs is not installed. Several extras are separated by commas."""
     from gala.support.installation import find_missing_modules
 
-    missing = {name: modules for name in extra.split(",") if (modules := find_missing_modules(name))}
+    found = {
+        name: [it for it in find_missing_modules(name) if with_atari or it != "ale_py"] for name in extra.split(",")
+    }
+    missing = {name: modules for name, modules in found.items() if modules}
     if missing:
         extras, module = ",".join(missing), next(iter(missing.values()))[0]
         raise UsageError(

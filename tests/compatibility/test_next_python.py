@@ -86,7 +86,7 @@ print(gala.load(sys.argv[1], controller={controller}).predict(numpy.array({OBSER
     }
     loaded = json.loads(subprocess.check_output([python, "-W", "error:gala.load", "-c", program, run], **options))
     subprocess.check_call([python, "-m", "gala", "export", run, file := run.parent / "model.onnx"], **options)
-    session, rows = onnxruntime.InferenceSession(file), np.float32(OBSERVATIONS)
+    session, rows = onnxruntime.InferenceSession(file), np.float64(OBSERVATIONS)
     inputs = {"observation": rows, "controller_action": np.float32(linear(rows)[:, None].clip(-1, 1))}
     return loaded, session.run(["action"], inputs)[0].ravel().tolist()
 

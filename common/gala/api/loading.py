@@ -64,7 +64,7 @@ def load(
     """
     if not isinstance(path, str | os.PathLike) or not os.fspath(path):
         raise UsageError(f"gala.load: path must be a run's folder or a model file, got {path!r:.80}")
-    require_extra("worker", "gala.load")
+    require_extra("worker", "gala.load", with_atari=False)
     from gala_worker.inference.prediction import load_predictor  # .importlinter allows this one
 
     is_stored = storage.is_uri(path)

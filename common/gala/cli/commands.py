@@ -249,7 +249,7 @@ def export(
 
     The model can be used without GALA or torch.
     """
-    require_extra("worker,export", "gala export")
+    require_extra("worker,export", "gala export", with_atari=False)
     options = [flag for flag, is_set in (("--best", best), ("--trained", trained), ("--per-key", per_key)) if is_set]
     _run_on_model("gala_worker.export", options, run, str(file), best=best)
 

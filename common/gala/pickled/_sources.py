@@ -24,7 +24,7 @@ _FLAGS: Final = __future__.annotations.compiler_flag | inspect.CO_NESTED
 _Function = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
 
 
-class Source(NamedTuple):
+class FunctionSource(NamedTuple):
     """The arguments of `build_code`."""
 
     text: str
@@ -37,14 +37,16 @@ class Source(NamedTuple):
     imported_names: tuple[str, ...]
     """Calls on these are compiled to other instructions."""
     flags: int
+    names: tuple[str, str] | None = None
+    """The name and the qualified name, if a decorator has replaced them."""
 
 
 class MissingSource(Exception):
     """No source gives a function's code."""
 
 
-_sources: dict[CodeType, Source] = {}
-_outer: dict[CodeType, Source] = {}
+_sources: dict[CodeType, FunctionSource] = {}
+_outer: dict[CodeType, FunctionSource] = {}
 """For the code within a built function, the source of that function."""
 _files: dict[CodeType, str] = {}
 """Those of the code that this process has stored, with which its copies work in a debugger."""
@@ -62,11 +64,10 @@ def get_text(code: CodeType) -> str | None:
     return ast.unparse(node)
 
 
-def find_source(code: CodeType) -> Source:
+def find_source(code: CodeType) -> FunctionSource:
     """Return a source from which `build_code` gives equal code. Raises: MissingSource."""
     if code not in _sources:
-        is_rewritten = "@pytest_ar" in _list_names(code)  # pytest replaces each `assert`
-        found = next((each for each in _list_candidates(code) if is_rewritten or _compile(each) == code), None)
+        found = next((each for each in _list_candidates(code) if _gives(each, code)), None)
         if found is None:
             cause = "has changed since it was run" if any(_versions[code.co_filename]) else "holds no source"
             raise MissingSource(f"{code.co_qualname} is from {code.co_filename}, which {cause}")
@@ -76,15 +77,23 @@ def find_source(code: CodeType) -> Source:
     return _sources[code]
 
 
+def _gives(source: FunctionSource, code: CodeType) -> bool:
+    if "@pytest_ar" in _list_names(code):  # pytest replaces each `assert`
+        return source.names is None
+    with suppress(SyntaxError):  # another function in the same line
+        return _compile(source) == code
+    return False
+
+
 def build_code(*fields: Any) -> CodeType:
-    """Compile a `Source`. Users' files name this function."""
-    code = _compile(source := Source(*fields))
+    """Compile a `FunctionSource`. Users' files name this function."""
+    code = _compile(source := FunctionSource(*fields))
     _sources[code] = source
     _outer.update(dict.fromkeys(_walk(code), source))
     return code.replace(co_filename=_files.get(code, FILE_NAME))
 
 
-def _list_candidates(code: CodeType) -> Iterator[Source]:
+def _list_candidates(code: CodeType) -> Iterator[FunctionSource]:
     """Yield the functions that begin in the code's line."""
     texts: list[tuple[str, list[ast.AST], tuple[str, ...]]] = []
     if outer := _outer.get(code):
@@ -102,15 +111,25 @@ def _list_candidates(code: CodeType) -> Iterator[Source]:
     for text, nodes, imported in texts:
         for node in (each for each in nodes if isinstance(each, _Function)):
             first = min(each.lineno for each in (node, *getattr(node, "decorator_list", ())))
-            if first == code.co_firstlineno and getattr(node, "name", "<lambda>") == code.co_name:
+            if first == code.co_firstlineno:
+                own_name, new_names = getattr(node, "name", "<lambda>"), (code.co_name, code.co_qualname)
+                is_renamed = own_name != code.co_name
+                qualified = f"_.<locals>.{own_name}" if is_renamed else code.co_qualname
                 keeps_tabs = not isinstance(node, ast.Lambda) and node.end_lineno != node.lineno
                 own = " " * node.col_offset * (not keeps_tabs) + str(
                     ast.get_source_segment(text, node, padded=keeps_tabs)
                 )
                 used = tuple(sorted(_list_names(code).intersection(imported)))
                 for names in dict.fromkeys((used, ())):  # a notebook compiles each statement by itself
-                    yield Source(
-                        own, node.lineno, first, code.co_qualname, code.co_freevars, names, code.co_flags & _FLAGS
+                    yield FunctionSource(
+                        own,
+                        node.lineno,
+                        first,
+                        qualified,
+                        code.co_freevars,
+                        names,
+                        code.co_flags & _FLAGS,
+                        new_names if is_renamed else None,
                     )
 
 
@@ -126,7 +145,7 @@ def _read(text: str) -> tuple[str, list[ast.AST], tuple[str, ...]]:
     return text, [], ()
 
 
-def _parse(source: Source) -> _Function:
+def _parse(source: FunctionSource) -> _Function:
     """Return the function without what is evaluated outside it: decorators, defaults and annotations."""
     text, is_lambda = source.text, source.qualified_name.endswith("<lambda>")
     wrapped = f"(\n{text}\n)" if is_lambda else f"if True:\n{text}" if text[0].isspace() else f"\n{text}"
@@ -141,7 +160,7 @@ def _parse(source: Source) -> _Function:
     return node
 
 
-def _compile(source: Source) -> CodeType:
+def _compile(source: FunctionSource) -> CodeType:
     node = _parse(source)
     if not isinstance(node, ast.Lambda):
         node.decorator_list = [ast.Name("_", lineno=source.first_line, end_lineno=source.first_line)]
@@ -165,7 +184,8 @@ def _compile(source: Source) -> CodeType:
         code: CodeType = compile(ast.fix_missing_locations(module), FILE_NAME, "exec", flags, dont_inherit=True)
     name = getattr(node, "name", "<lambda>")
     inner = [*_walk(code)][1 + len(scopes) :]
-    return next(each for each in inner if each.co_name == name).replace(co_qualname=source.qualified_name)
+    new_name, qualified = source.names or (name, source.qualified_name)
+    return next(each for each in inner if each.co_name == name).replace(co_name=new_name, co_qualname=qualified)
 
 
 def _walk(code: CodeType) -> Iterator[CodeType]:

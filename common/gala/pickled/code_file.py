@@ -30,7 +30,7 @@ from typing import Any, Final
 
 from gala import names
 from gala.errors import SimulatorError, describe_exception
-from gala.pickled._dataclasses import reduce_members
+from gala.pickled._members import NAMED, reduce_members, reduce_named
 from gala.pickled._originals import ORIGINALS, Copy, PinnedGlobals, share
 from gala.pickled._sources import MissingSource, build_code, find_source
 from gala.support.safe_json import at
@@ -169,7 +169,11 @@ def _find_group(name: str) -> _Group | None:
         suffix, unpickle = _own_copies.get((hashlib.sha256(content).hexdigest(), _unpickle))
         return next((unpickle(group, suffix) for held, group in pickle.loads(content) if name in held), None)
     except Exception as error:  # unpickling imports the user's modules
-        remedy = "; install it, or add its folder to PYTHONPATH" if isinstance(error, ModuleNotFoundError) else ""
+        remedy = (
+            "; install it, or add its folder to PYTHONPATH"
+            if isinstance(error, ModuleNotFoundError)
+            else "; move its definition into a module"
+        )
         raise SimulatorError(f"{name} cannot be loaded from {file}: {describe_exception(error)}{remedy}") from error
 
 
@@ -208,9 +212,10 @@ def _dump(
 ) -> tuple[str, bytes, dict[int, object]]:
     """Return the arguments of `restore_with_code`. Unless it `is_strict`, code without a source stays bytecode."""
     import cloudpickle
+    from cloudpickle.cloudpickle import _lookup_module_and_qualname, list_registry_pickle_by_value
 
     outside: dict[int, object] = {}
-    python = ""
+    python, aliases = "", set[int]()
 
     class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
         def persistent_id(self, each: object) -> int | None:
@@ -226,6 +231,10 @@ def _dump(
                 return type(None), ()
             if isinstance(each, enum.Enum) and each._name_ in type(each).__members__:
                 return operator.getitem, (type(each), each._name_)  # the copy of its value may not equal that value
+            if isinstance(each, NAMED) and (
+                each.__module__ in list_registry_pickle_by_value() or not _lookup_module_and_qualname(each)
+            ):
+                return reduce_named(each, aliases)
             if isinstance(each, ForwardRef):  # as the type of a dataclass's field, it holds all of the script's globals
                 return ForwardRef, (each.__forward_arg__,)
             try:
@@ -235,6 +244,11 @@ def _dump(
                 reduced = super().reducer_override(each)
             if isinstance(each, type) and reduced is not NotImplemented and len(reduced) > 2:
                 reduced[2][0].update(reduce_members(each) | _read_annotations(each))
+                if isinstance(each, enum.EnumType):  # with its aliases
+                    members: Any = each.__members__
+                    reduced[1][3].update({name: member._value_ for name, member in members.items()})
+                    for name in members:
+                        reduced[2][0].pop(name, None)
             if pinned and isinstance(each, FunctionType) and reduced is not NotImplemented:
                 reduced[2][1]["__globals__"].update(pinned.select(each))
             return reduced

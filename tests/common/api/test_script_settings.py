@@ -44,7 +44,7 @@ PHYSICS, ARGS, WEIGHTS, LEVELS = Physics(), argparse.Namespace(size=3), {"speed"
     "counting.py": """
 import os
 from gymnasium.envs.classic_control import CartPoleEnv
-TARGET, CACHE, DRAWN = 0, {}, os.urandom(8)
+TARGET, CACHE, DRAWN, ENDED, CALLS = 0, {}, os.urandom(8), [0], [0]
 
 class Pole(CartPoleEnv):
     made = 0
@@ -52,6 +52,14 @@ class Pole(CartPoleEnv):
         super().__init__()
         Pole.made += 1
         CACHE[os.getpid()] = 1
+    def step(self, action):
+        result = super().step(action)
+        ENDED[0] += result[2]
+        return result
+
+def push(observation):
+    CALLS[0] += 1
+    return 1
 """,
     "lazy.py": "DEPTH = 1",
     "unrelated.py": "VALUE = 1",
@@ -86,10 +94,13 @@ def refuse(**fields):
 @pytest.mark.slow
 def test_what_the_simulator_changes_by_itself_is_no_setting(load):
     (counting,) = load("counting")
-    counting.Pole().reset()
-    assert "counting.CACHE" in check(environment=counting.Pole)
+    (pole := counting.Pole()).reset()
+    while not pole.step(counting.push(None))[2]:
+        pass
+    environment = {"id": counting.Pole, "controller": {"id": counting.push}}
+    assert "counting.CACHE" in check(environment=environment)
     counting.TARGET = 1
-    assert "in them: counting.TARGET (1 here, 0 for them);" in refuse(environment=counting.Pole)
+    assert "in them: counting.TARGET (1 here, 0 for them);" in refuse(environment=environment)
 
 
 def test_untouched_modules_and_changes_that_no_learner_would_use_give_no_warning(load):

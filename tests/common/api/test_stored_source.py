@@ -64,6 +64,20 @@ def scope(): yield 6
 def fall(n): return n and n + fall(n - 1)
 STEP, größe, (up, down) = count(10), 1, (lambda x: x + 1, lambda x: x - 1)
 TIMES = [lambda x: x * k for k in (2, 3)]
+class Fuel(enum.Enum):
+    GAS, OIL, PETROL = ("g", 7.0), ("o", 2.0), ("g", 7.0)
+    def __init__(self, code, price): self.price = price
+type Tree = list[Tree]
+type Reward = float
+Kelvin = typing.NewType("Kelvin", float)
+@functools.lru_cache(8)
+def grow(n: Reward, tree: Tree = None) -> Kelvin: return Kelvin(n if n < 2 else grow(n - 1) + grow(n - 2))
+def rename(function):
+    def wrapper(): return -function()
+    wrapper.__code__ = wrapper.__code__.replace(co_name="other", co_qualname="other")
+    return wrapper
+@rename
+def nine(): return 9
 def weigh(part): return Part(part.mass + 1)
 
 def task():
@@ -76,6 +90,7 @@ def task():
             [(each.name, each.type, dict(each.metadata)) for each in dataclasses.fields(Wheel)],
             Point(1)._replace(y=3), One(5), Mode(2), Meter().read(), Meter().text, STEP(),
             fall(3), up(1), down(1), TIMES[0](1), math.floor(2.5),
+            Fuel.GAS.price, [*Fuel.__members__], Fuel.PETROL is Fuel.GAS, grow(30), grow.cache_parameters(), nine(),
         ]
 
 def in_children():

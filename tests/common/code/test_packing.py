@@ -6,6 +6,7 @@ import subprocess
 
 import pytest
 
+from cells import run_cell
 from gala import spec
 from gala.api.documents import build_document
 from gala.code import bundle
@@ -121,7 +122,7 @@ def test_a_needed_module_with_a_secret_is_refused_until_it_is_allowed(project):
 def capture(how, secret):
     """Return an environment, as `gala.train` takes it, that has captured a value as a script's would."""
     script = {"__name__": "__main__", "TOKEN": secret}
-    exec("def read_global(): return TOKEN", script)
+    run_cell("def read_global(): return TOKEN", script)
 
     class Remote:
         token = secret

@@ -71,7 +71,7 @@ TABLE = [
     ({"network"}, "policy.", "kwargs.a=1 critic.kwargs.a=1"),
     (ALL, "policy.", "pretrained=a"),
     (POLICIES, "supervision.", "stepTimeoutSeconds=9 maxRestarts=2 failurePenalty=1"),
-    (ALL, "supervision.", "startTimeoutSeconds=9"),
+    (ALL, "supervision.", "startTimeoutSeconds=9 sharedServers=true"),
     (POLICIES, "evaluation.", "episodes=2 parallel=true"),
     (ALL, "evaluation.", "everySteps=9 maxTimeShare=1 minReturn=1 stopAtReturn=1 patience=1 gpu=true servers=1"),
     (ALL, "evaluation.", "kwargs.a=1"),

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import pickle
+import time
 from collections.abc import Mapping
 from contextlib import closing
 from typing import Any, Final
@@ -29,6 +30,7 @@ from gala_worker.environments.spaces.stored import EnvironmentSpaces
 from gala_worker.model.policy import make_run_policy
 from gala_worker.system.processes.child_process import UserCodeChild
 
+TRIAL_SECONDS: Final = 5.0
 _REMEDY: Final = "or pass an instance of the environment: gala.load(path, env)"
 
 
@@ -94,8 +96,15 @@ def _send_spaces(environment: Environment) -> None:
 
 
 def try_run(spec: RunSpec) -> None:
-    """Create one simulator and the policy in this process, and make one step. Raises: whatever they raise."""
-    with closing(make_simulators(spec.evaluation_environment, 1, for_evaluation=True)) as simulators:
-        make_run_policy(spec, simulators.observation_space, simulators.action_space)
-        simulators.reset(0)
-        simulators.step(np.stack([simulators.action_space.sample()] * simulators.num_simulators))
+    """Create the policy and one simulator in this process, and begin an episode, with the controller if there is one.
+
+    Raises: whatever they raise.
+    """
+    with closing(make_simulators(spec.evaluation_environment, 1, for_evaluation=True)) as made:
+        make_run_policy(spec, made.observation_space, made.action_space)
+        made.reset(0)
+        simulators: Any = made
+        deadline, num = time.monotonic() + TRIAL_SECONDS, made.num_simulators
+        controlled = [np.ones(num, np.bool_)] if spec.environment.controller else []
+        while time.monotonic() < deadline and not made.pop_episodes():
+            simulators.step(None if controlled else np.stack([made.action_space.sample()] * num), *controlled)

@@ -34,7 +34,7 @@ class CorrectedPredictor(PickledWithCode):
         The function or class that is `given` stands for the declared one.
         """
         self.predictor, self._declared = predictor, DeclaredController(declared, given)
-        self._has_copied_code = code_file.is_needed(declared.model_dump(mode="json"))
+        self._has_copied_code = given is not None or code_file.is_needed(declared.model_dump(mode="json"))
         self.observation_space, self.action_space = restore_spaces(predictor.observation_space)
         self._correction = Correction(self.observation_space, self.action_space, declared.reach)
         inner = getattr(env, "unwrapped", None)

@@ -21,7 +21,7 @@ from torch import Tensor
 from gala import names
 from gala import spec as specs
 from gala.code import activation
-from gala.errors import CheckpointError, SpecError, UsageError, translate_read_errors
+from gala.errors import CheckpointError, SimulatorError, SpecError, UsageError, translate_read_errors
 from gala.formats.conventions import unwraps
 from gala.pickled import code_file
 from gala.pickled._originals import wrap_functions
@@ -244,7 +244,10 @@ def load_predictor(
             f"gala.load: an earlier GALA has stored the controller of {path} for another Python; pass it: "
             f"gala.load(path, controller={controller.id.partition(':')[2]})"
         )
-    model = CorrectedPredictor(predictor, controller, env, given)  # it imports the controller, whose globals count
+    try:
+        model = CorrectedPredictor(predictor, controller, env, given)  # it imports the controller, whose globals count
+    except SimulatorError as error:
+        raise SimulatorError(f"{error}{'; or pass it: gala.load(path, controller=...)' * (given is None)}") from error
     policy = predictor.policy if isinstance(predictor, Predictor) else None
     if given is None:
         edit = describe_edit(record, controller)

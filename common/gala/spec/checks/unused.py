@@ -13,7 +13,12 @@ from gala.spec.run import RunSpec
 
 _OF_MODE: Final = ("hyperparameters.stepsPerUpdate", "hyperparameters.rollingWindow")
 _SOURCE: Final = "policy.encoders.weightsFrom"
-_OF_TRAINERS: Final = ("hyperparameters.momentumWeight", "policy.pretrained", "supervision.startTimeoutSeconds")
+_OF_TRAINERS: Final = (
+    "hyperparameters.momentumWeight",
+    "policy.pretrained",
+    "supervision.startTimeoutSeconds",
+    "supervision.sharedServers",
+)
 
 
 class Findings(NamedTuple):

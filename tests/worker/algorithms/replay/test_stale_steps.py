@@ -303,6 +303,8 @@ def read_with(expression):
             "aim_by_path.py",
         ),
         ("sqlite3.connect('aim_weight.csv').close()", "aim_weight.csv"),
+        ("sqlite3.connect('file:aim_weight.csv?mode=ro', uri=True).close()", "aim_weight.csv"),
+        ("open('aim_weight.csv', 'r+').close()", "aim_weight.csv"),
         ("subprocess.check_output(['cat', 'aim_weight.csv'])", "aim_weight.csv"),
     ],
 )
@@ -321,6 +323,7 @@ def test_whatever_the_simulator_has_read_counts(expression, file):
     "expression",
     [
         "print(1, file=(it := open('aim_log.txt', 'a'))); it.close(); pathlib.Path('aim_log.txt').read_text()",
+        "(it := pathlib.Path('aim_log.txt')).exists() and it.read_text(); numpy.savetxt('a', [1]); os.replace('a', it)",
         "numpy.savetxt('aim_log.txt', numpy.random.rand(1))",
         "(it := sqlite3.connect('aim_log.txt')).execute(f'pragma user_version={os.urandom(3)[0]}'); it.close()",
         "subprocess.run('date +%N > aim_log.txt', shell=True); pathlib.Path('aim_log.txt').read_text()",
@@ -332,6 +335,15 @@ def test_a_log_of_the_simulator_does_not_count(expression):
     play(8)
     assert Path("aim_log.txt").stat().st_size > 0
     assert count_kept() == 16
+
+
+def test_a_new_file_in_a_folder_that_the_simulator_lists_counts():
+    read_with("[*pathlib.Path('levels').glob('*.txt')]")
+    Path("levels").mkdir()
+    play(8)
+    assert count_kept() == 8
+    Path("levels/new.txt").touch()
+    assert count_kept() == 0
 
 
 @pytest.mark.learning

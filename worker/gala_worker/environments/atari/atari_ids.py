@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import gymnasium
-from ale_py import roms
 
 from gala.errors import SimulatorError
 
@@ -90,4 +89,8 @@ def _namespace(environment_id: str) -> str:
 @functools.cache
 def _games() -> dict[str, str]:
     """Return the ROM names by game name: `SpaceInvaders` -> `space_invaders`."""
+    try:
+        from ale_py import roms
+    except ModuleNotFoundError:  # other models load under a Python for which it has no wheel
+        return {}
     return {rom.title().replace("_", ""): rom for rom in roms.get_all_rom_ids() if rom not in _MULTIPLAYER_ONLY}

@@ -7,14 +7,17 @@ fifteen times as long as the others of its evaluation, and emulating those meanw
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 import numpy as np
 import numpy.typing as npt
-from ale_py.vector_env import AtariVectorEnv
 
 from gala_worker.environments.atari.python_emulator import PythonEmulator
 from gala_worker.environments.base import Flags, Observations
+
+with suppress(ModuleNotFoundError):  # other models load under a Python for which it has no wheel
+    from ale_py.vector_env import AtariVectorEnv
 
 Info = dict[str, npt.NDArray[np.int32]]
 """The key `lives`, with an array [B]."""

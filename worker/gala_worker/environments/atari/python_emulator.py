@@ -6,15 +6,18 @@ and the preprocessing are those of a native vector environment of size 1, so `Em
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
-import ale_py
 import numpy as np
 import numpy.typing as npt
-from ale_py import roms
 from gymnasium import spaces
 
 from gala.errors import SimulatorError
+
+with suppress(ModuleNotFoundError):  # other models load under a Python for which it has no wheel
+    import ale_py
+    from ale_py import roms
 
 
 class PythonEmulator:

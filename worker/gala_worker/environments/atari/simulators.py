@@ -22,14 +22,13 @@ from __future__ import annotations
 import inspect
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-import ale_py
 import gymnasium
 import numpy as np
 import numpy.typing as npt
-from ale_py.vector_env import AtariVectorEnv
 from gymnasium.vector import AutoresetMode
 
 from gala.errors import SimulatorError
@@ -39,6 +38,10 @@ from gala_worker.environments.atari.emulator_pool import EmulatorPool
 from gala_worker.environments.atari.python_emulator import PythonEmulator
 from gala_worker.environments.base import Episode, EpisodeLog, Flags, Observations, Transition, WithoutAttributes
 from gala_worker.system.notices import notify
+
+with suppress(ModuleNotFoundError):  # other models load under a Python for which it has no wheel
+    import ale_py
+    from ale_py.vector_env import AtariVectorEnv
 
 PRESETS: Final[dict[str, dict[str, Any]]] = {
     # Mnih et al. 2015 and the GALA paper. The emulator draws 0 to noop_max - 1 no-ops, hence 31 for "up to 30".
@@ -73,7 +76,8 @@ _BOUNDS: Final[dict[str, tuple[float, float]]] = {
 _PYTHON_ONLY: Final = frozenset({"obs_type", "mode", "difficulty"})
 _SEEDS: Final = 2**31
 
-AtariVectorEnv.metadata = {}
+with suppress(NameError):
+    AtariVectorEnv.metadata = {}
 
 
 class AtariSimulators(WithoutAttributes):

@@ -22,6 +22,7 @@ from importlib.util import source_from_cache
 from pathlib import Path, PurePath
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple
+from urllib.parse import urlsplit
 
 from gala import names
 
@@ -44,17 +45,19 @@ _SYSTEM: Final = (
     "/run/",
     "/var/",
     f"{sys.prefix}/",
+    f"{sys.base_prefix}/",
     tempfile.gettempdir(),
 )
-_OPENERS: Final = sys.stdlib_module_names - {"_sqlite3", "ctypes", "subprocess"} | {"__main__", "gala", "gala_worker"}
+_OPENERS: Final = sys.stdlib_module_names - {"ctypes", "subprocess"} | {"__main__", "gala", "gala_worker"}
 """The modules whose use of a file the audit hook sees."""
+_EVENTS: Final = frozenset({"open", "sqlite3.connect", "os.rename", "os.listdir", "os.scandir"})
 _TOOL: Final = 4
 """A slot of `sys.monitoring` that Python reserves for no debugger or profiler."""
 ENV_WATCH: Final = "GALA_RECORDS_READS"
 MAX_HASHED_BYTES: Final = 2**26
 """A larger file is known by its size and its time."""
 MAX_FILES: Final = 1000
-"""Any further file of data stands for its whole folder."""
+"""Any further file of data stands for all of its folder, `*`, which are known by their sizes and times."""
 
 
 class Read(NamedTuple):
@@ -89,8 +92,20 @@ def _install() -> None:
 
 
 def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
-    if event == "open" and isinstance(arguments[0], str | bytes | PurePath):
-        _note(os.fsdecode(arguments[0]), sys._getframe().f_back, is_written=bool(arguments[2] & os.O_ACCMODE))
+    if event not in _EVENTS or not isinstance(path := arguments[event == "os.rename"], str | bytes | PurePath):
+        return
+    path, frame = os.fsdecode(path), sys._getframe().f_back
+    if event == "open":  # "r+" may only read
+        is_written = bool(arguments[2] & (os.O_WRONLY | os.O_CREAT))
+        _note(path, frame, is_written=is_written, edits=int(not arguments[2] & os.O_RDWR))
+    elif event == "sqlite3.connect":
+        _note(urlsplit(path).path if path.startswith("file:") else path, frame, edits=0)
+    elif event == "os.rename":
+        _note(path, frame, is_written=True)
+    elif (
+        frame and "importlib" not in str(frame.f_globals.get("__name__")) and Path(path).absolute() not in list_roots()
+    ):
+        _note(path, frame, edits=0)
 
 
 def _on_call(code: CodeType, offset: int, function: Any, first: object) -> object:
@@ -123,7 +138,7 @@ def _note(given: str, frame: FrameType | None, *, is_written: bool = False, edit
         if not is_of_project(path) or not (reader := _find_reader(frame, is_code=path.endswith(".py"))):
             return
         if path not in _found and len(_found) >= MAX_FILES and not is_written and not path.endswith(".py"):
-            path = str(Path(path).parent)
+            path = str(Path(path).with_name("*"))
         known = _found.get(path) or Read(
             None if is_written else hash_file(Path(path)), frozenset(), _stamp(path), edits
         )
@@ -198,7 +213,7 @@ def name_file(file: Path) -> str:
 
 def hash_named(name: str) -> str:
     """Return the present hash for a result of `name_file`."""
-    return next((hash_file(root / name) for root in list_roots() if (root / name).exists()), "")
+    return next((hash_file(root / name) for root in list_roots() if (root / name.removesuffix("*")).exists()), "")
 
 
 @functools.lru_cache(4096)
@@ -235,8 +250,10 @@ def hash_bytes(content: bytes) -> str:
 def hash_file(file: Path) -> str:
     """Return a hash that comments and formatting of Python do not change; "" if the file is unreadable."""
     with suppress(OSError):
-        if file.is_dir():
-            return hash_bytes(repr([hash_file(each) for each in sorted(file.iterdir()) if each.is_file()]).encode())
+        if file.name == "*":
+            return hash_bytes(repr([(it.name, _stamp(str(it))) for it in sorted(file.parent.iterdir())]).encode())
+        if file.is_dir():  # a listing; its files count if they are read
+            return hash_bytes(repr(sorted({each.name for each in file.iterdir()} - {"__pycache__"})).encode())
         is_hashed = file.is_file() and file.stat().st_size <= MAX_HASHED_BYTES  # reading a pipe would empty it
         content = file.read_bytes() if is_hashed else repr(_stamp(str(file)) if file.is_file() else None).encode()
         with suppress(SyntaxError, ValueError, RecursionError), warnings.catch_warnings(action="ignore"):

@@ -1,10 +1,13 @@
-"""The members that `dataclasses` has generated for a class. They have no source, and so are generated again."""
+"""What cloudpickle drops from a script's objects, or stores as bytecode or by a name in `__main__`."""
 
 from __future__ import annotations
 
 import dataclasses
+import enum
+import functools
 import inspect
 import operator
+import typing
 from collections.abc import Callable
 from contextlib import suppress
 from types import FunctionType
@@ -13,6 +16,9 @@ from typing import Any, ClassVar, Final
 _FIELDS, _PARAMETERS = "__dataclass_fields__", "__dataclass_params__"
 _OF_CLASS: Final = ("init", "repr", "eq", "order", "unsafe_hash", "frozen", "match_args", "slots")
 _OF_FIELD: Final = ("default", "default_factory", "init", "repr", "hash", "compare", "kw_only")
+_OF_ENUM: Final = ("_value_", "_name_", "__objclass__", "_sort_order_", "_inverted_")
+NAMED: Final = (typing.NewType, typing.TypeAliasType, type(functools.cache(len)))
+"""The types of `reduce_named`."""
 _Field = tuple[str, object, str, dict[str, Any]]
 """The name, the type, the kind, and the arguments of `dataclasses.field`."""
 
@@ -28,8 +34,14 @@ class _Call:
 
 
 def reduce_members(kind: type) -> dict[str, object]:
-    """Return what to pickle in place of a class's generated members."""
+    """Return what to pickle in place of a dataclass's generated members, or for the attributes of an enumeration's."""
     members = vars(kind)
+    if isinstance(kind, enum.EnumType):
+        own = {
+            name: {key: it for key, it in vars(each).items() if key not in _OF_ENUM}
+            for name, each in kind.__members__.items()
+        }  # type: ignore[var-annotated]
+        return {"__doc__": _Call(restore_members, kind, own, members.get("__doc__"))}
     if _FIELDS not in members:
         return {}
     parameters = {name: getattr(members[_PARAMETERS], name) for name in _OF_CLASS}
@@ -55,3 +67,23 @@ def generate(kind: type, parameters: dict[str, bool], fields: list[_Field], has_
         with suppress(ValueError):  # an empty one
             cell.cell_contents = kind if cell.cell_contents is made else cell.cell_contents
     return dict(vars(made))
+
+
+def restore_members(kind: Any, attributes: dict[str, dict[str, object]], result: object) -> object:
+    """Give an enumeration's members the attributes that they lack, and return `result`. Users' files name this."""
+    for name, own in attributes.items():
+        vars(kind[name]).update(own | vars(kind[name]))
+    return result
+
+
+def reduce_named(each: Any, begun: set[int]) -> Any:
+    """Return how to rebuild a cached function, an alias of a type or a `NewType`. `begun` has the aliases so far."""
+    if isinstance(each, typing.NewType):
+        return typing.NewType, (each.__name__, each.__supertype__)
+    if isinstance(each, typing.TypeAliasType):
+        if id(each) in begun:  # it refers to itself
+            return getattr, (typing, "Any")
+        begun.add(id(each))
+        return typing.TypeAliasType, (each.__name__, each.__value__)
+    parameters = each.cache_parameters()
+    return operator.call, (_Call(functools.lru_cache, parameters["maxsize"], parameters["typed"]), each.__wrapped__)
