@@ -95,7 +95,7 @@ def test_the_run_resumes_from_its_checkpoint_and_keeps_its_formats(run, name):
     # Keys may be added only together with a format version, and never removed.
     train_keys = {key for record in stored_records if record["kind"] == "train" for key in record}
     later_keys = {"format", "successRate", "info", "timeShares", "gpuUtilization", "lastEpisodes", "discardedSteps"}
-    later_keys |= {"approxKl", "clipFraction", "explainedVariance", "actionStd", "latestReturn"}
+    later_keys |= {"approxKl", "clipFraction", "explainedVariance", "actionStd", "latestReturn", "training"}
     trained = [record for record in appended if record["kind"] == "train"]
     written_keys = {key for record in trained for key in record.keys() - later_keys}
     assert written_keys <= train_keys

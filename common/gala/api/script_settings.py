@@ -49,7 +49,7 @@ def check_settings(spec: RunSpec, files: Mapping[str, bytes], *, in_cluster: boo
     """
     found = _find_modules(spec, files)
     warnings = []
-    fresh = (found and _ask_fresh({}, module_state.import_and_describe, sorted(found))) or {}
+    fresh = (_ask_fresh({}, module_state.import_and_describe, sorted(found)) if found else None) or {}
     if changes := _list_changes(found, fresh):
         state = _ask_fresh(files, module_state.list_own_state, fresh, spec) or ()
         settings = [

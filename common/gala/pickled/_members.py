@@ -37,10 +37,8 @@ def reduce_members(kind: type) -> dict[str, object]:
     """Return what to pickle in place of a dataclass's generated members, or for the attributes of an enumeration's."""
     members = vars(kind)
     if isinstance(kind, enum.EnumType):
-        own = {
-            name: {key: it for key, it in vars(each).items() if key not in _OF_ENUM}
-            for name, each in kind.__members__.items()
-        }  # type: ignore[var-annotated]
+        named: Any = kind.__members__
+        own = {name: {key: it for key, it in vars(each).items() if key not in _OF_ENUM} for name, each in named.items()}
         return {"__doc__": _Call(restore_members, kind, own, members.get("__doc__"))}
     if _FIELDS not in members:
         return {}
