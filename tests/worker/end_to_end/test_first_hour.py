@@ -103,12 +103,12 @@ def test_a_line_breakpoint_stops_in_a_class_of_the_script_with_its_source():
     assert "script.py(5)step()\n-> return super().step(action)  # the fifth line" in done.stdout, done.stdout
 
 
-def test_loading_warns_of_other_observations_than_those_of_the_training():
+def test_loading_refuses_other_observations_than_those_of_the_training():
     wrappers = ["FlattenObservation"]
     run = train({"id": "first_hour:Walker", "wrappers": wrappers}, 256, evaluation={"episodes": 1})
     env = gymnasium.make(gymnasium.envs.registration.EnvSpec("Walker", "first_hour:Walker"))
     gala.load(run.path, flat := gymnasium.wrappers.FlattenObservation(env))  # warnings are errors
-    with pytest.warns(UserWarning, match=r"were Box\[3\], and are sensors Box\[2\], velocity.*FlattenObservation"):
+    with pytest.raises(gala.GalaError, match=r"were Box\[3\], and are sensors Box\[2\], velocity.*FlattenObservation"):
         gala.load(run.path, env)
-    with pytest.warns(UserWarning, match="bounds"):
+    with pytest.raises(gala.GalaError, match="bounds"):
         gala.load(run.model_file, gymnasium.wrappers.RescaleObservation(flat, np.float32(0), np.float32(1)))
