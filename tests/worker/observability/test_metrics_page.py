@@ -80,7 +80,7 @@ def test_record_keys_are_documented(learner):
     assert documented("Time shares") == set(train[worker_status.TIME_SHARES])
     assert documented("The gossip object") == set(train["gossip"])
     assert documented("The edge objects") == {field.name for field in fields(EdgeStats)}
-    assert documented("Evaluation records") == {"globalSteps", *EVALUATION, "seeds", "infoByEpisode"}
+    assert documented("Evaluation records") == {"globalSteps", *EVALUATION, "seeds", "infoByEpisode", "leastMeanReturn"}
 
 
 def test_time_shares_are_measured_and_every_record_has_todays_format(learner):
