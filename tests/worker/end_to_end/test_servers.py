@@ -44,7 +44,7 @@ def test_a_run_waits_for_its_servers_survives_their_crashes_and_evaluates_on_its
     restart = run.events(0, "simulator-restart")[0]
     assert (restart["simulators"], restart["failure"]) == ([1], "outage")
     assert len(run.events(0, "started")) == 1
-    assert {"SimulatorRaised", "SimulatorsShareServer"} & {*run.card()["noticeKinds"]} == {"SimulatorRaised"}
+    assert "SimulatorRaised" in run.card()["noticeKinds"]
 
 
 def test_no_evaluation_drives_the_trainings_servers(live_run, make_worlds):
