@@ -1,4 +1,7 @@
-"""What cloudpickle drops from a script's objects, or stores as bytecode or by a name in `__main__`."""
+"""Reducers for a script's dataclasses, enumerations, cached functions and type aliases.
+
+cloudpickle would store their members as bytecode or by a name in `__main__`, or drop them.
+"""
 
 from __future__ import annotations
 
@@ -53,12 +56,12 @@ def reduce_members(kind: type) -> dict[str, object]:
     return {name: _Call(operator.getitem, generated, name) for name in (_FIELDS, _PARAMETERS, *names)}
 
 
-def generate(kind: type, parameters: dict[str, bool], fields: list[_Field], has_post_init: bool) -> dict[str, Any]:
+def generate(kind: type, parameters: dict[str, Any], fields: list[_Field], has_post_init: bool) -> dict[str, Any]:
     """Return the members of a like dataclass, for `kind`, whose bases may lack theirs yet. Users' files name this."""
     markers = {"_FIELD_CLASSVAR": ClassVar, "_FIELD_INITVAR": dataclasses.InitVar}
     declared = [(name, markers.get(role, object), dataclasses.field(**options)) for name, _, role, options in fields]
     namespace = {"__post_init__": None} if has_post_init else {}
-    made = dataclasses.make_dataclass(kind.__name__, declared, namespace=namespace, **parameters)  # type: ignore[arg-type]
+    made = dataclasses.make_dataclass(kind.__name__, declared, namespace=namespace, **parameters)
     for name, annotation, *_ in fields:
         vars(made)[_FIELDS][name].type = annotation
     for cell in (cell for each in vars(made).values() for cell in getattr(each, "__closure__", None) or ()):

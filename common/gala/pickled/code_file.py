@@ -151,7 +151,9 @@ def find_without_code(name: str) -> object | None:
     """Return an object whose functions do nothing, from a file of any Python; None if that fails."""
     with contextlib.suppress(Exception):  # unpickling imports the user's modules
         groups = pickle.loads(_read(find_file() or Path(FILE)).partition(b"\n")[2])
-        return next(_CodelessUnpickler(it, uuid.uuid4().hex, {}).load()[name] for held, it in groups if name in held)  # type: ignore[no-any-return]
+        group = next(each for held, each in groups if name in held)
+        found: object = _CodelessUnpickler(group, uuid.uuid4().hex, {}).load()[name]
+        return found
     return None
 
 
@@ -283,7 +285,7 @@ def _unpickle(group: bytes, suffix: str) -> _Group:
     """Unpickle a group once, so that all simulators of a process share its classes and globals, as with a module."""
     objects = dict((unpickler := _Unpickler(group, suffix, {})).load())
     _places.update({each: (min(objects), number) for number, each in enumerate(unpickler.made)})
-    ForkingPickler.reducer_override = _reduce_for_child  # type: ignore[method-assign]
+    ForkingPickler.reducer_override = _reduce_for_child  # type: ignore[method-assign]  # pickle's hook
     return objects, unpickler.made
 
 

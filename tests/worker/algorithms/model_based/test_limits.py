@@ -1,11 +1,13 @@
 """GALA-MB's limits and the loudness of its exploration: the rules, and the way of the peaks to the learner."""
 
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 import torch
 
 from gala.formats.limits import Bound
-from gala_worker.algorithms.model_based import exploration, limits
+from gala_worker.algorithms.model_based import exploration, limits, segments
 from gala_worker.algorithms.replay.steps.buffer import ReplayBuffer, Steps
 from gala_worker.model.networks.world import MEMBERS, World
 from gala_worker.system.hardware.backend import Backend
@@ -49,6 +51,24 @@ def test_quiet_periods_are_left_out_once_the_others_are_twice_as_many(quiet, lou
         sizes * np.random.default_rng(0).normal(size=(quiet + loud, 2))
     )
     assert np.flatnonzero(flags).tolist() == [*range(left_out)]
+
+
+def test_no_segment_begins_with_a_step_that_is_left_out():
+    _, _, steps = explore(lambda noise, positions: (0.0, False), periods=2)
+    numbers = np.arange(steps.size, dtype=np.float32)[:, None]
+    buffer = ReplayBuffer(10**5, 10**5, 1)
+    buffer.add(
+        steps._replace(
+            observations=numbers, next_observations=numbers, terminated=numbers[:, 0] < 0, has_next=numbers[:, 0] >= 0
+        )
+    )
+    experience = SimpleNamespace(buffer=buffer, recorded=None, hindsight=None, rng=np.random.default_rng(0))
+    policy, neighbours = (
+        SimpleNamespace(device=torch.device("cpu"), prepare=torch.clone),
+        {"buffer": segments.Neighbours()},
+    )
+    firsts = segments.draw(experience, neighbours, 2000, policy, (-1, 1), numbers[:, 0] < 100).states[1]
+    assert (firsts.min(), firsts.max()) == (100, steps.size - 1)
 
 
 def test_the_last_period_is_quiet():

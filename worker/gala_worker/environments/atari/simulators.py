@@ -43,6 +43,8 @@ with suppress(ModuleNotFoundError):  # other models load under a Python for whic
     import ale_py
     from ale_py.vector_env import AtariVectorEnv
 
+    AtariVectorEnv.metadata = {}  # it would write into the one that all vector environments inherit
+
 PRESETS: Final[dict[str, dict[str, Any]]] = {
     # Mnih et al. 2015 and the GALA paper. The emulator draws 0 to noop_max - 1 no-ops, hence 31 for "up to 30".
     "paper": {"noop_max": 31, "repeat_action_probability": 0.0, "full_action_space": False},
@@ -75,9 +77,6 @@ _BOUNDS: Final[dict[str, tuple[float, float]]] = {
 
 _PYTHON_ONLY: Final = frozenset({"obs_type", "mode", "difficulty"})
 _SEEDS: Final = 2**31
-
-with suppress(NameError):
-    AtariVectorEnv.metadata = {}
 
 
 class AtariSimulators(WithoutAttributes):
