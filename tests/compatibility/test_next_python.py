@@ -14,6 +14,7 @@ import pytest
 
 import gala
 from gala.errors import UsageError
+from gala.pickled import code_file
 
 ROOT = Path(__file__).parents[2]
 STORED = Path(__file__).with_name("runs-4e63e45e")
@@ -64,6 +65,19 @@ def test_it_needs_its_controller_under_another_python_and_takes_no_other(run):
         assert gala.load(run, controller=linear).is_controller
     with pytest.warns(UserWarning, match="no stored steps"):
         assert act(gala.load(run, controller=linear, trained=True)) == pytest.approx(read_actions(), abs=1e-5)
+
+
+def test_the_spaces_of_a_class_do_not_count_if_its_instances_replace_them(run, monkeypatch):
+    pretend_another_python(run)
+    monkeypatch.setenv("GALA_CODE_FILE", str(run / "code.pkl"))
+
+    class Replacing(code_file.find_without_code("Drone")):
+        def __init__(self):
+            self.action_space = None
+
+    monkeypatch.setattr(code_file, "find_without_code", lambda name: Replacing)
+    with pytest.raises(gala.GalaError, match=r"for Python 3\.99.*gala\.load\(path, env\)"):
+        gala.load(run, controller=linear)
 
 
 @pytest.fixture(scope="module")

@@ -33,7 +33,9 @@ def find_own_spaces(spec: RunSpec, trained: ModelDescription | None, variables: 
     module, _, name = spec.environment.id.partition(":")
     if module == code_file.MODULE and code_file.is_for_another_python() and not spec.environment.wrappers:
         stored = code_file.find_without_code(name)
-        if found := get_spaces(stored.func if isinstance(stored, functools.partial) else stored):
+        kind = stored.func if isinstance(stored, functools.partial) else stored
+        assigned = {it for each in getattr(kind, "__mro__", ()) for it in vars(each).get("__static_attributes__", ())}
+        if assigned.isdisjoint(("observation_space", "action_space")) and (found := get_spaces(kind)):
             return found
     return read_spaces(spec.environment.model_copy(update={"controller": None}), variables, spec.supervision)
 
