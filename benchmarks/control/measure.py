@@ -19,19 +19,18 @@ import subprocess
 import sys
 import tempfile
 from contextlib import closing
-from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final
 
 import gala
-from gala_worker.inference.corrected import CorrectedPredictor
 
 sys.path.extend(str(Path(__file__).parents[1] / folder) for folder in ("sac", "shared"))
 
 from ppo_contenders import print_result
 from sac_rivals import RIVALS, TUNED_SBX
 
-from control.scenarios import Env, play
+from control.checks import CHECKS, Checks, present
+from control.scenarios import play
 from control.table import (
     COMPARED,
     CONTENDERS,
@@ -47,8 +46,6 @@ from control.table import (
 from control.tasks import TASKS, Counting, Training, make_controller, score
 from control.tuning import measure_tuning
 
-CHECKS: Final = (0.1, 0.25, 0.5, 0.75)
-"""The shares of a training's steps after which the policy is checked."""
 UNSCORED: Final = {"everySteps": 0, "episodes": 1, "kwargs": {"max_episode_steps": 2}}
 """The least `spec.evaluation`, since `play` does the scoring."""
 
@@ -61,33 +58,13 @@ def describe_environment(task: str, *, correction: bool) -> dict[str, Any]:
     return environment
 
 
-_present = ContextVar[tuple[Env, dict[str, Any]]]("present")
-"""The simulator for the checks, and their results. The learner runs in this process."""
-
-
-class Checks:
-    """GALA's callback. Unlike `spec.evaluation`, it checks at fixed steps, and plays no sampled episodes."""
-
-    def __init__(self, episodes: int) -> None:
-        self._episodes, (self.env, self.result) = episodes, _present.get()
-
-    def on_update(self, learner: Any) -> None:
-        self.result.update(*learner.get_attr("tally"))
-        checks = self.result["checks"]
-        if self._episodes and len(checks) < len(CHECKS) and learner.progress >= CHECKS[len(checks)]:
-            model = learner.snapshot()
-            if controller := getattr(model, "corrected", None):
-                model = CorrectedPredictor(model, controller, self.env)
-            checks.append((learner.steps, play(self.env, model.predict, self._episodes)))
-
-
 def measure_gala(
     task: str, contender: str, env: Counting, seed: int, steps: int, settings: list[str]
 ) -> dict[str, Any]:
     """Train one of `GALA_RUNS`, and score the stored model."""
     (algorithm, correction), limit = GALA_RUNS[contender], TASKS[task].limit
     result: dict[str, Any] = {"checks": []}
-    _present.set((env, result))
+    present.set((env, result))
     with tempfile.TemporaryDirectory() as folder:
         run = gala.train(
             algorithm=algorithm,

@@ -7,6 +7,7 @@ if its path is the first argument of a call into a library. A file that the simu
 from __future__ import annotations
 
 import ast
+import atexit
 import functools
 import hashlib
 import os
@@ -85,14 +86,16 @@ def watch() -> None:
 
 @functools.cache
 def _install() -> None:
-    sys.addaudithook(_on_event)
+    sys.addaudithook(functools.partial(_on_event, events := {*_EVENTS}))
     sys.monitoring.use_tool_id(_TOOL, "GALA")
     sys.monitoring.register_callback(_TOOL, sys.monitoring.events.CALL, _on_call)
     sys.monitoring.set_events(_TOOL, sys.monitoring.events.CALL)
+    atexit.register(events.clear)  # both hooks would outlive this module's globals
+    atexit.register(sys.monitoring.set_events, _TOOL, 0)
 
 
-def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
-    if event not in _EVENTS or not isinstance(path := arguments[event == "os.rename"], str | bytes | PurePath):
+def _on_event(events: set[str], event: str, arguments: tuple[Any, ...]) -> None:
+    if event not in events or not isinstance(path := arguments[event == "os.rename"], str | bytes | PurePath):
         return
     path, frame = os.fsdecode(path), sys._getframe().f_back
     if event == "open":  # "r+" may only read

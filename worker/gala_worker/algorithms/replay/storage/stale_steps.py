@@ -31,9 +31,8 @@ class StaleSteps:
     def _list_changes(self, record: PartRecord) -> set[str]:
         changes, recorded = self._sources.list_changes(record.code or {}), record.callbacks or {}
         if not record.has_data:
-            changes |= {
-                f"{name} (or an earlier GALA did not record it)" for name in self._names - {*(record.code or ())}
-            }
+            named = {name for name in self._names if name.endswith(".py")} if record.code is None else {*record.code}
+            changes |= {f"{name} (or an earlier GALA did not record it)" for name in self._names - named}
         for id_ in recorded.keys() | self._callbacks.keys():
             (old, old_roles), (new, roles) = (it.get(id_, ("", [])) for it in (recorded, self._callbacks))
             if old != new and self._roles & {*old_roles, *roles}:
