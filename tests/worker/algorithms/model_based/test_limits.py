@@ -7,7 +7,7 @@ import pytest
 import torch
 
 from gala.formats.limits import Bound
-from gala_worker.algorithms.model_based import exploration, limits, segments
+from gala_worker.algorithms.model_based import exploration, fitting, limits, segments
 from gala_worker.algorithms.replay.steps.buffer import ReplayBuffer, Steps
 from gala_worker.model.networks.world import MEMBERS, World
 from gala_worker.system.hardware.backend import Backend
@@ -105,9 +105,34 @@ def test_the_controllers_own_breaches_are_no_mishaps_but_longer_ones_are():
     assert heard.max() < 1.2
 
 
+def make_model():
+    actuator = SimpleNamespace(apply=lambda states, change: change.expand(*change.shape[:-1], 2))
+    world = World(1, 1)
+    world.scales.effort_size.fill_(1)
+    return limits.LimitModel(world, actuator, [Bound("v", 1, 1.0)], Backend(torch.device("cpu"), torch.float32))
+
+
+@pytest.mark.parametrize(
+    ("gust", "drift", "least", "most"), [(0, 0, 0, 0.05), (0.1, 0, 0.15, 0.3), (0, 0.05, 0.25, 0.4)]
+)
+def test_the_margin_covers_gusts_at_the_highest_values_and_the_error_of_several_steps(gust, drift, least, most):
+    """The untrained world predicts no change, so it misses the drift. Only a tenth of the states have gusts."""
+    generator, shape = torch.Generator().manual_seed(0), (segments.LENGTH, 2048)
+    is_high = torch.arange(shape[1]) % 10 == 0
+    states = torch.rand(shape[1], generator=generator) * 0.1 + is_high + drift * torch.arange(shape[0])[:, None]
+    peaks = (states + gust * is_high * torch.randn(shape, generator=generator))[..., None]
+    one, two, yes = torch.zeros(*shape, 1), torch.zeros(*shape, 2), torch.ones(shape, dtype=torch.bool)
+    folds = torch.randint(segments.FOLDS, shape, generator=generator)
+    examples = fitting.Examples(states[..., None], one, one, two, two, one, one[..., 0], ~yes, yes, yes, folds)
+    model = make_model()
+    for _ in range(4):
+        allowance = model.fit(examples, peaks, np.random.default_rng(0), 1.0)
+    assert least < float(allowance.margin * peaks.std()) < most
+
+
 def charge(*peaks, floor=-9.0, lasts=1.0):
     """Return the first player's cost in units of `COST`, for a bound of 1 and a margin of 0.2."""
-    model = limits.LimitModel(World(1, 1), [Bound("v", 1, 1.0)], Backend(torch.device("cpu"), torch.float32))
+    model = make_model()
     model._network.linear.data[:, 0, 0] = 1  # the peak is the first input
     inputs = torch.zeros(MEMBERS, 1, len(peaks), 4)
     inputs[..., 0] = torch.tensor(peaks)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 import torch
@@ -101,12 +102,16 @@ def compute_loss(world: World, examples: Examples, actuator: Actuator) -> Tensor
     return _compute_dynamics_loss(model, examples, actuator, learns) + _compute_outcome_loss(model, examples, learns)
 
 
-def _compute_dynamics_loss(model: WorldPredictor, examples: Examples, actuator: Actuator, learns: Tensor) -> Tensor:
-    """Predict whole segments of the closed loop: each recorded correction is added to the *predicted* advice."""
-    states, move, predicted = examples.states[0], Move(examples.efforts_before[0], examples.changes_before[0]), []
+def predict_segments(model: WorldPredictor, examples: Examples, actuator: Actuator) -> Iterator[tuple[Tensor, Move]]:
+    """Yield the results of `advance` in the closed loop: a recorded correction is added to the *predicted* advice."""
+    states, move = examples.states[0], Move(examples.efforts_before[0], examples.changes_before[0])
     for change in examples.changes:
         states, move = model.advance(states, model.scale_effort(actuator.apply(states, change)), move)
-        predicted.append(states)
+        yield states, move
+
+
+def _compute_dynamics_loss(model: WorldPredictor, examples: Examples, actuator: Actuator, learns: Tensor) -> Tensor:
+    predicted = [states for states, _ in predict_segments(model, examples, actuator)]
     counts = (examples.has_following & learns).unsqueeze(-1)
     errors = (torch.stack(predicted) - examples.following) * (counts / model.scales.change_size)
     return _compute_typical_loss(errors)

@@ -16,7 +16,8 @@ from torch import Tensor
 from torch.nn import functional
 
 from gala.formats.limits import CONTROLLER_FAILED, Bound
-from gala_worker.algorithms.model_based.fitting import Examples, predict_steps
+from gala_worker.algorithms.model_based.actuator import Actuator
+from gala_worker.algorithms.model_based.fitting import Examples, predict_segments, predict_steps
 from gala_worker.algorithms.optimizers.averaged import AveragedAdam
 from gala_worker.model.networks.world import MEMBERS, Ensemble, World, WorldPredictor
 from gala_worker.system.hardware.backend import Backend
@@ -29,7 +30,9 @@ FIT_STEPS: Final = 128
 RATE: Final = 4e-3
 MAX_NORM: Final = 100.0
 MARGIN: Final = 2.0
-"""In units of its root mean square error on held-out steps."""
+HIGH_SHARE: Final = 0.05
+"""The margin is in units of the root mean square error on held-out steps: at the end of a segment, for this share of
+the highest peaks. Those are rare and partly chance, so their error can be several times the usual one."""
 COST: Final = 10.0
 """In reward sizes, for a step that is one standard deviation beyond what is allowed."""
 
@@ -48,8 +51,9 @@ class Allowance(NamedTuple):
 class LimitModel:
     """Predicts each bound's peak, and whether a step has it, from the arguments of `WorldPredictor.judge`."""
 
-    def __init__(self, world: World, bounds: Sequence[Bound], backend: Backend) -> None:
-        self._world, self._bounds, self._backend, self._fits = world, bounds, backend, FIRST_FITS
+    def __init__(self, world: World, actuator: Actuator, bounds: Sequence[Bound], backend: Backend) -> None:
+        self._world, self._actuator, self._bounds, self._backend = world, actuator, bounds, backend
+        self._fits = FIRST_FITS
         with torch.random.fork_rng(devices=[]):
             torch.default_generator.manual_seed(0)
             self._network = Ensemble(world.rewards.linear.shape[1], 2 * len(bounds)).to(world.value_offset.device)
@@ -62,8 +66,10 @@ class LimitModel:
         if all(bound.key == CONTROLLER_FAILED for bound in self._bounds) and not (peaks > 0).any():
             return None
         with torch.no_grad():
+            model = WorldPredictor(self._world, learns=False)
             shared = Examples(*(each.unsqueeze(1).expand(-1, MEMBERS, *each.shape[1:]) for each in examples))
-            following, move = predict_steps(WorldPredictor(self._world, learns=False), shared)
+            following, move = predict_steps(model, shared)
+            *_, (last, last_move) = predict_segments(model, shared, self._actuator)
             peaks, is_held_out = peaks.flatten(0, 1), shared.is_held_out.transpose(0, 1).flatten(1)
             is_known, mean = ~peaks.isnan(), peaks.nanmean(0).nan_to_num()
             size = (peaks - mean).square().nanmean(0).sqrt().nan_to_num().maximum(1e-6 * mean.abs()).clamp(min=1e-30)
@@ -72,12 +78,18 @@ class LimitModel:
             self._steps = self._backend.hold(steps, self._steps)
         for rows in rng.integers(len(peaks), size=(self._fits, FIT_STEPS)):
             self._fit_step(torch.from_numpy(rows))
-        self._fits, counts = FITS, is_known & is_held_out.unsqueeze(-1)
-        errors = self._network.bind(learns=False)(steps.inputs).chunk(2, -1)[0] - values
-        error = ((errors.square() * counts).sum((0, 1)) / counts.sum((0, 1)).clamp(min=1)).sqrt()
+        self._fits, counts, ends = FITS, is_known & is_held_out.unsqueeze(-1), slice(-last.shape[1], None)
+        error = self._measure_error(steps.inputs, values, counts)
+        is_high = (peaks[ends] >= peaks.nanquantile(1 - HIGH_SHARE, 0)) & shared.exists[-1].unsqueeze(-1)
+        ahead = self._measure_error(torch.cat((last, *last_move), -1), values[ends], counts[:, ends] & is_high)
         most = upload(np.array([bound.most for bound in self._bounds], np.float32), peaks.device)
-        floor = values.amin(0) + error
-        return Allowance(((most - mean) / size).nan_to_num(), caution * MARGIN * error, floor, steps.is_known.mean(0))
+        margin, floor = caution * MARGIN * ahead.maximum(error), values.amin(0) + error
+        return Allowance(((most - mean) / size).nan_to_num(), margin, floor, steps.is_known.mean(0))
+
+    def _measure_error(self, inputs: Tensor, values: Tensor, counts: Tensor) -> Tensor:
+        """Return the root mean square error [P] for `inputs` [E, M, I], on the entries that `counts` [E, M, P] has."""
+        errors = self._network.bind(learns=False)(inputs).chunk(2, -1)[0] - values
+        return (torch.where(counts, errors.square(), 0).sum((0, 1)) / counts.sum((0, 1)).clamp(min=1)).sqrt()
 
     def _fit_once(self, rows: Tensor) -> Tensor:
         return self._adam.step(partial(self._compute_loss, rows), RATE, MAX_NORM)[0]

@@ -93,7 +93,7 @@ class ModelBasedRule:
         self._backend = backend = acting.backend
         self._actuator = Actuator(policy, acting.observation_space, corrected.reach if corrected else None)
         bounds = acting.spec.training_environment.watch.bounds
-        self._limits = LimitModel(world, bounds, backend) if bounds else None
+        self._limits = LimitModel(world, self._actuator, bounds, backend) if bounds else None
         self._allowance: Allowance | None = None
         self._exploration = Exploration(bounds, acting.num_rows, policy.initial_noise if corrected else None)
         self._imagination = imagination.Imagination(world, self._actuator, self._hyper.discount, self._limits)
