@@ -82,7 +82,7 @@ def build_spec(task: str, algorithm: str, learners: int, seed: int) -> dict[str,
     ring = learners if algorithm == GALA_PPO else 1
     return {
         "algorithm": GALA_PPO,
-        "environment": {"id": task, "simulators": DEFAULT_SIMULATORS * learners // ring},
+        "environment": {"id": task, "totalSimulators": DEFAULT_SIMULATORS * learners},
         "learners": ring,
         "totalSteps": TOTAL_STEPS,
         "seed": seed,

@@ -24,8 +24,9 @@ PPO: Final = "PPO"
 A3C: Final = "A3C"
 IMPALA: Final = "IMPALA"
 NEEDS_VECTORS: Final = f"spec.algorithm: {GALA_MB} needs observations without images"
-FOR_IMAGES: Final = GALA_SAC
-"""The start of a worker's refusal, and the algorithm with which the run starts over if its document names none."""
+TOO_FEW_STEPS: Final = f"spec.totalSteps is too small for {GALA_PPO}"
+REASONS_FOR_SAC: Final = {NEEDS_VECTORS: "the observations have images", TOO_FEW_STEPS: TOO_FEW_STEPS}
+"""By the start of a worker's refusal, the reason why a run that names no algorithm starts over with GALA-SAC."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

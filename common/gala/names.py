@@ -203,6 +203,8 @@ OUTPUT_MOUNT: Final = "/var/lib/gala"
 SPEC_FILE: Final = "galarun.yaml"
 """The run's normalised document. A second `gala run` rewrites it, and the running launcher reloads it."""
 PLAN_FILE: Final = "plan.json"
+PREFERS_SAC_FILE: Final = "prefers-sac"
+"""Beside a cluster's plan, while `gala.spec.checks.advice.prefers_sac` holds for a run that has not trained."""
 UNSET_FILE: Final = "unset.txt"
 """Next to plan.json in a ConfigMap: the hyperparameters whose default has changed and that the document leaves unset,
 one Python name per line. A learner that resumes a stored run gives them the values that this began with."""

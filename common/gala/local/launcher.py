@@ -19,7 +19,7 @@ from typing import Any, Final
 from rich.console import Console
 
 from gala import names
-from gala.algorithms import FOR_IMAGES, NEEDS_VECTORS
+from gala.algorithms import GALA_SAC, REASONS_FOR_SAC
 from gala.code import activation
 from gala.display import remarks
 from gala.display.console import Display, create_console, print_line
@@ -57,15 +57,15 @@ MAX_JOBS: Final = 100
 
 
 def start(run: GalaRun, **options: Any) -> int:
-    """Call `launch`. A run that has GALA-MB by default and turns out to see images starts over with GALA-SAC."""
+    """Call `launch`. A run that names no algorithm starts over with GALA-SAC for one of `REASONS_FOR_SAC`."""
     try:
         return launch(run, **options)
     except GalaError as error:
-        if NEEDS_VECTORS not in str(error) or "algorithm" in run.spec.model_fields_set:
+        reasons = [reason for refusal, reason in REASONS_FOR_SAC.items() if refusal in str(error)]
+        if not reasons or "algorithm" in run.spec.model_fields_set:
             raise
-    console = options.get("console") or create_console()
-    print_line(console, f"the observations have images, so the run gets {FOR_IMAGES}")
-    return launch(with_algorithm(run, FOR_IMAGES), **options)
+    print_line(options.get("console") or create_console(), f"{reasons[0]}, so the run gets {GALA_SAC}")
+    return launch(with_algorithm(run, GALA_SAC), **options)
 
 
 def launch(

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from gala import names
+from gala.algorithms import TOO_FEW_STEPS
 from gala.errors import RunError, SimulatorError, UsageError, describe_io_error
 from gala.formats import conventions
 from gala.local.check import check_environment
@@ -15,6 +16,7 @@ from gala.local.process import choose_directory
 from gala.local.session_state import Commands, LaunchSession
 from gala.run_folder import summaries
 from gala.run_folder.changes import describe_changes
+from gala.spec.checks.advice import prefers_sac
 from gala.support import atomic
 from gala.support.plural import format_plural
 
@@ -70,16 +72,24 @@ def _start_final_server(session: LaunchSession) -> None:
 
 
 def _check_environment(session: LaunchSession) -> list[str]:
-    if session.run.spec.trainer is not None or session.options.debug or not session.options.commands.check:
+    run, options = session.run, session.options
+    is_open = not options.admission.resumed and "algorithm" not in run.spec.model_fields_set and prefers_sac(run)
+    if run.spec.trainer is not None or (options.debug and not is_open) or not options.commands.check:
         return []
-    return check_environment(
-        session.run.spec,
-        [*session.options.commands.check, "--conventions", str(conventions.read(session.directory.path))],
-        {**session.options.environment, names.ENV_OUTPUT_DIR: str(session.directory.path)},
-        session.interrupts,
-        timeout_seconds=session.options.timeouts.check,
-        report=session.display.log,
-    )
+    arguments = "--conventions", str(conventions.read(session.directory.path)), *["--prefers-sac"] * is_open
+    try:
+        return check_environment(
+            run.spec,
+            [*options.commands.check, *arguments],
+            {**options.environment, names.ENV_OUTPUT_DIR: str(session.directory.path), "PYTHONBREAKPOINT": "0"},
+            session.interrupts,
+            timeout_seconds=options.timeouts.check,
+            report=session.display.log,
+        )
+    except SimulatorError as error:
+        if options.debug and TOO_FEW_STEPS not in str(error):  # the debugger is to meet it
+            return []
+        raise
 
 
 def _undo_preparation(session: LaunchSession, previous: Mapping[Path, bytes | None]) -> str:

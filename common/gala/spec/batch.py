@@ -16,15 +16,11 @@ LEAST_CREDIT: Final = 0.01
 """A later reward with a smaller weight in a step's advantage may be cut off."""
 EPISODES_PER_ROLLOUT: Final = 4
 """A rollout with room for this many episodes cuts few enough of them."""
-ENOUGH_UPDATES: Final = 25
-"""A run that makes this many with one learner's rollouts gains too little from shorter ones to risk a late reward."""
 
 
 class Seen(NamedTuple):
-    """The rewards and episodes that a learner has seen. The defaults are those before its first steps."""
+    """The episodes that a learner has seen. The defaults are those before its first steps."""
 
-    has_dense_rewards: bool = False
-    """Whether the rewards are neither rare nor depend on something that their step does not show."""
     longest_episode: int = 0
     """0 until an episode has ended or has outlasted one learner's rollout."""
     has_equal_episodes: bool = False
@@ -66,18 +62,15 @@ def derive_batch(
     length = shortest
     if seen is not None and shortest < horizon:
         usual = ALGORITHMS[spec.algorithm].defaults["rollout_length"]
-        needs_updates = _read_steps(spec) or spec.total_steps < ENOUGH_UPDATES * horizon * all_rows
-        trusts_critic = seen.has_dense_rewards and needs_updates and hyper.trace**usual <= LEAST_CREDIT
-        may_lose_rewards = not trusts_critic and hyper.trace**shortest > LEAST_CREDIT
         # The first update could already decide for an early reward.
-        if may_lose_rewards and (seen.cuts_episodes(shortest) or not seen.longest_episode):
+        if hyper.trace**shortest > LEAST_CREDIT and (seen.cuts_episodes(shortest) or not seen.longest_episode):
             length = min(horizon, max(shortest, usual))
             while length < horizon and hyper.trace**length > LEAST_CREDIT:
                 length = min(horizon, 2 * length)
         elif spec.policy.chosen_memory and not replays_memory and seen.cuts_episodes(shortest):
             length = min(horizon, shortest * -(-2 * seen.longest_episode // shortest))
     size = length * rows
-    if not has_window:  # synchronous ranks need the same number, whatever their rewards
+    if not has_window:  # synchronous ranks need the same number, whatever their episodes
         count = min(count, shortest * rows // (MIN_MINIBATCH_STEPS if spec.learners > 1 else 1))
         return Batch(length, max(1, count), size * spec.learners, 1.0, horizon, spec.learners > 1)
     share = hyper.minibatches / spec.learners

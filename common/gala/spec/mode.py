@@ -100,7 +100,7 @@ def choose_mode(spec: RunSpec, traits: ModeFacts, began: Marks | None = None) ->
         no_window: is_ppo_ring and obstacles,
         "the run began with whole rollouts": is_ppo_ring and can_roll and began,
         "the policy sees images": is_ppo_ring and can_roll and not began,
-        "shorter rollouts might cut off rare rewards or a memory": (
+        "shorter rollouts might cut off late rewards or a memory": (
             batch and (shortest := derive_batch(spec, rows)) and shortest.steps < batch.steps
         ),
         "the run began in lockstep": rolls and is_default and not independent,

@@ -11,7 +11,9 @@ from gala.formats import conventions
 from gala.placement import pods
 from gala.plan import RunPlan
 from gala.spec import GalaRun
+from gala.spec.checks.advice import prefers_sac
 from gala.spec.checks.former_defaults import has_present_defaults, list_unset_fields
+from gala.support.safe_json import at
 from gala_operator.actions import Manifest
 from gala_operator.kinds import UNHEALTHY_POLICY
 from gala_operator.manifests.metadata import (
@@ -113,6 +115,8 @@ def build_plan_config_map(run: GalaRun, owner: RunObject, plan: RunPlan) -> Mani
     if owner.recorded.claims_by_default:
         annotations[ANNOTATION_CLAIMS_BY_DEFAULT] = "true"
     data = {names.PLAN_FILE: text}
+    if not (owner.recorded.steps or at(owner.document, "spec", "algorithm")) and prefers_sac(run):
+        data[names.PREFERS_SAC_FILE] = ""
     if has_present_defaults(plan.spec):
         annotations[names.ANNOTATION_DEFAULTS] = "2"
         if plan.spec.storage is not None and (unset := list_unset_fields(plan.spec)):

@@ -21,7 +21,7 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from gala import names
-from gala.algorithms import FOR_IMAGES, NEEDS_VECTORS
+from gala.algorithms import GALA_SAC, REASONS_FOR_SAC
 from gala.crd.status_schema import RunStatus
 from gala.errors import SpecError
 from gala.placement import pods
@@ -109,7 +109,7 @@ def _decide_by_state(run: RunObject, observed: Observed, now: datetime, settings
             early_end=children.find_early_end(run, document, observed),
         )
         ctx = replace(ctx, refused_suspension=copies.refuse_suspension(ctx))
-        if _has_found_images(ctx):
+        if _has_reason_for_sac(ctx):
             return _start_over_with_sac(ctx)
         suspends = document.spec.run_policy.suspend and not ctx.refused_suspension
         if refusal := invalid_spec.reject_immutable_change(run, document, observed, now, suspends=suspends):
@@ -128,17 +128,18 @@ def _decide_by_state(run: RunObject, observed: Observed, now: datetime, settings
     return _decide_active(ctx, children.diff_children(wanted, run, observed))
 
 
-def _has_found_images(ctx: ReconcileContext) -> bool:
-    """Return whether a learner of a new run has refused GALA-MB, which the document does not name."""
+def _has_reason_for_sac(ctx: ReconcileContext) -> bool:
+    """Return whether a learner of a new run has refused an algorithm that the document does not name."""
     said = [pod.termination_message or "" for pod in ctx.pods.values()]
     said += [report.message for report in map(ctx.supervised, ctx.plan.ranks) if report]
-    return NEEDS_VECTORS in "".join(said) and not (ctx.has_trained or text(ctx.run.document, "spec", "algorithm"))
+    has_refused = any(refusal in each for refusal in REASONS_FOR_SAC for each in said)
+    return has_refused and not (ctx.has_trained or text(ctx.run.document, "spec", "algorithm"))
 
 
 def _start_over_with_sac(ctx: ReconcileContext) -> Actions:
     """Record the algorithm, and then replace the plan and the pods. At a new epoch, learners would wait for a state."""
-    if ctx.spec.algorithm != FOR_IMAGES:
-        return Actions(status=(ctx.recorded | RunStatus(algorithm=FOR_IMAGES)).to_json(), requeue_at=ctx.now)
+    if ctx.spec.algorithm != GALA_SAC:
+        return Actions(status=(ctx.recorded | RunStatus(algorithm=GALA_SAC)).to_json(), requeue_at=ctx.now)
     plan = build_plan_config_map(ctx.document, ctx.run, replace(ctx.plan, epoch=ctx.recorded.epoch or 0))
     return Actions(apply=(plan,), delete=plan_deletions(ctx.pods.values()), status=ctx.run.status)
 

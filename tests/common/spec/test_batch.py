@@ -25,7 +25,7 @@ def parse(learners=4, algorithm="GALA-PPO", simulators=16, total=10**7, environm
 
 
 def find_mode(run, began=None, **traits):
-    return choose_mode(run.spec, ModeFacts(**{"seen": Seen(has_dense_rewards=True)} | traits), began).mode
+    return choose_mode(run.spec, ModeFacts(**{"seen": Seen(1, True)} | traits), began).mode
 
 
 @pytest.mark.parametrize(
@@ -57,9 +57,7 @@ def find_mode(run, began=None, **traits):
         (UNSET | {"environment": {"totalSimulators": 64}}, (128, 8, 8192), ""),
         (UNSET | {"environment": {"id": "ALE/Pong-v5"}}, None, ""),
         ({"simulators": None, "stepsPerUpdate": 512}, (32, 2, 512), ""),
-        ({"stepsPerUpdate": None, "total": 200_000}, (32, 8, 2048), ""),
-        ({"stepsPerUpdate": None, "total": 210_000}, (128, 32, 8192), ""),
-        ({"gaeLambda": 1.0}, (128, 32, 8192), ""),
+        ({"stepsPerUpdate": None}, (32, 8, 2048), ""),
         ({"stepsPerUpdate": None, "simulators": 2}, (128, 4, 1024), ""),
         ({"stepsPerUpdate": None, "simulators": 4, "algorithm": "PPO"}, (128, 32, 2048), ""),
     ],
@@ -89,11 +87,17 @@ def test_the_learners_divide_the_simulators(fields, simulators):
 
 
 @pytest.mark.parametrize("algorithm", ["GALA-PPO", "PPO"])
-def test_rare_rewards_keep_one_learners_rollout_and_ranks_their_number_of_minibatches(algorithm):
-    run = parse(8, algorithm)
-    dense, rare = (find_mode(run, seen=Seen(is_dense, 40, True)).batch for is_dense in (True, False))
-    assert (dense.rollout_length, rare.rollout_length) == (16, 128)
-    assert rare.minibatches == dense.minibatches * (1 if algorithm == "PPO" else 8)
+@pytest.mark.parametrize("fields", [{}, {"stepsPerUpdate": None, "total": 100_000}], ids=str)
+def test_long_episodes_keep_one_learners_rollout_and_ranks_their_number_of_minibatches(algorithm, fields):
+    run = parse(8, algorithm, **fields)
+    short, long = (find_mode(run, seen=Seen(length, True)).batch for length in (4, 40))
+    assert (short.rollout_length, long.rollout_length) == (16, 128)
+    assert long.minibatches == short.minibatches * (1 if algorithm == "PPO" else 8)
+
+
+def test_a_batch_with_all_simulators_keeps_its_size_despite_long_episodes():
+    run = parse(8, simulators=None, environment={"totalSimulators": 128})
+    assert find_mode(run, seen=Seen(40, True)).batch[:3] == (16, 4, 2048)
 
 
 @pytest.mark.parametrize("began", [UNSET, {"stepsPerUpdate": None, "rolloutLength": 128}, {}], ids=str)

@@ -4,7 +4,7 @@ import pytest
 
 from gala import spec
 from gala.errors import SpecError
-from gala.spec.checks.advice import list_warnings
+from gala.spec.checks.advice import list_warnings, prefers_sac
 from gala.spec.checks.former_defaults import keep_former_defaults
 from gala.spec.learning import DEFAULT_MODEL_GRADIENT_STEPS
 from run_documents import CHOSEN_ALGORITHMS, CORRECTION, with_spec
@@ -41,6 +41,32 @@ def test_the_warning_of_few_steps_counts_the_gradient_steps_of_gala_mb(hyperpara
 def test_a_correction_resumes_with_the_algorithm_that_it_began_with_and_its_defaults(began):
     started = parse(**CORRECTION, **began).spec
     assert keep_former_defaults(parse(**CORRECTION), started).spec == started
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({}, True),
+        ({"totalSteps": 18_432}, True),
+        ({"learners": 3, "hyperparameters": {"discount": 0.9}}, True),
+        ({"totalSteps": 18_433}, False),
+        ({"environment": PONG}, False),
+        ({"hyperparameters": {"learningRate": 1e-3}}, False),
+        ({"hyperparameters": {"epochs": 3}}, False),
+        ({"hyperparameters": {"rollingWindow": False}}, False),
+        ({"policy": {"recurrent": True}}, False),
+        ({"policy": {"pretrained": "model.safetensors"}}, False),
+    ],
+    ids=str,
+)
+def test_sac_is_preferred_for_few_steps_unless_a_setting_is_made_for_ppo(fields, expected):
+    assert prefers_sac(parse(**{"environment": POLE, "totalSteps": 2000} | fields)) == expected
+
+
+def test_a_run_that_got_sac_keeps_it_with_more_steps():
+    started = parse(environment=POLE, totalSteps=2000, algorithm="GALA-SAC").spec
+    kept = keep_former_defaults(parse(environment=POLE, totalSteps=10**6), started)
+    assert kept == parse(environment=POLE, totalSteps=10**6, algorithm="GALA-SAC")
 
 
 def test_a_run_has_one_learner_unless_its_algorithm_needs_a_server():

@@ -7,7 +7,7 @@ import pytest
 
 from action_names import deleted, made
 from gala import names
-from gala.algorithms import NEEDS_VECTORS
+from gala.algorithms import NEEDS_VECTORS, TOO_FEW_STEPS
 from run_documents import CORRECTION
 
 
@@ -132,3 +132,30 @@ def test_the_learners_of_an_older_operators_run_each_keep_their_batch(scene):
     assert applied_spec(run.step())["hyperparameters"]["rolloutLength"] == 128
     del run.children["ConfigMap/pong-plan"]
     assert applied_spec(run.step())["hyperparameters"]["rolloutLength"] == 128
+
+
+def offers_sac(actions):
+    return any(names.PREFERS_SAC_FILE in manifest.get("data", ()) for manifest in actions.apply)
+
+
+def test_a_small_budget_starts_over_with_sac_if_its_learner_finds_continuous_actions(scene):
+    small = {"environment": {"id": "Pendulum-v1"}, "totalSteps": 2000, "learners": 1}
+    assert not offers_sac(scene(**small, algorithm="GALA-PPO").step())
+    run = scene(**small)
+    del run.run.document["spec"]["algorithm"]
+    assert offers_sac(run.step())
+    run.pod(0, ready=False)
+    run.fail(0, exit_code=2, termination_message=f"{TOO_FEW_STEPS}; use GALA-SAC")
+    run.step()
+    actions = run.step()
+    assert applied_spec(actions)["algorithm"] == run.status["algorithm"] == "GALA-SAC"
+    assert (deleted(actions), offers_sac(actions)) == (["pong-0"], False)
+
+
+def test_a_small_run_that_has_trained_is_not_offered_sac(scene):
+    run = scene(environment={"id": "Pendulum-v1"}, totalSteps=2000, learners=1)
+    del run.run.document["spec"]["algorithm"]
+    run.step()
+    run.status["steps"] = 100
+    actions = run.step()
+    assert (applied_spec(actions)["algorithm"], offers_sac(actions)) == ("GALA-PPO", False)

@@ -42,29 +42,6 @@ class BusySow(Sow):
         return observation, reward + other, *rest
 
 
-class WatchedSow(BusySow):
-    """It shows each number `copies` times, and a sensor that reads 293 K, or at random `missing`.
-
-    Further sensors are `noisy`, and tell nothing.
-    """
-
-    def __init__(self, copies=1, missing="293", noisy=0, **options):
-        super().__init__(**options)
-        self.copies, self.missing, self.noisy = copies, float(missing), noisy
-        self.observation_space = spaces.Box(-np.inf, np.inf, (2 * copies + 1 + noisy,))
-
-    def read(self, observation):
-        reading = self.missing if self.np_random.random() < 0.05 else 293
-        return np.float32([*np.repeat(observation, self.copies), reading, *self.np_random.normal(size=self.noisy)])
-
-    def reset(self, **options):
-        return self.read(super().reset(**options)[0]), {}
-
-    def step(self, action):
-        observation, *rest = super().step(action)
-        return self.read(observation), *rest
-
-
 class Crowd(ParallelEnv):
     """`alive` of the `possible` agents play for four moves."""
 

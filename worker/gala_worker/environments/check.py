@@ -23,7 +23,7 @@ from typing import Any, Final
 import numpy as np
 from gymnasium.vector.utils import batch_space
 
-from gala.algorithms import ALGORITHMS, NEEDS_VECTORS
+from gala.algorithms import ALGORITHMS, NEEDS_VECTORS, TOO_FEW_STEPS
 from gala.errors import SimulatorError, describe_exception
 from gala.spec import Environment, Evaluation, RunSpec
 from gala_worker.environments.atari.atari_ids import is_atari
@@ -35,6 +35,7 @@ from gala_worker.environments.creation.readiness import is_outage
 from gala_worker.environments.creation.registry import has_vector_entry, with_task
 from gala_worker.environments.factory import make_simulators
 from gala_worker.environments.limit_check import find_limited_keys
+from gala_worker.environments.spaces.actions import describe_unsquashable
 from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.environments.spaces.observations import abbreviate_space
 from gala_worker.environments.spaces.packing import PackedSpace, list_entries
@@ -57,11 +58,12 @@ TIMEOUT_SECONDS: Final = 120.0
 """After this time `check_in_subprocess` gives up, and leaves a hanging environment to the learner's timeouts."""
 
 
-def check_run(spec: RunSpec, rank: int = 0) -> None:
+def check_run(spec: RunSpec, rank: int = 0, prefers_sac: bool = False) -> None:
     """Check the environments of training and evaluation in this process. A custom trainer has none.
 
     Args:
         rank: a learner that has not started. Its first dense index is used, since others may have a server in use.
+        prefers_sac: refuse actions that GALA-SAC can take, so that the run starts over with it.
     Raises:
         SimulatorError: one cannot be trained on.
     """
@@ -89,6 +91,8 @@ def check_run(spec: RunSpec, rank: int = 0) -> None:
             raise SimulatorError(f"spec.evaluation.kwargs: {problem}") from error
     if refusal is not None:
         raise SimulatorError(refusal)
+    if prefers_sac and actions is not None and not describe_unsquashable(actions):
+        raise SimulatorError(f"{TOO_FEW_STEPS}; use GALA-SAC")
 
 
 def check_controller(spec: RunSpec) -> str | None:
@@ -215,7 +219,7 @@ def check_environment(
     return actions
 
 
-def check_in_subprocess(spec: RunSpec, rank: int = 0, *, may_fork: bool = True) -> None:
+def check_in_subprocess(spec: RunSpec, rank: int = 0, *, may_fork: bool = True, prefers_sac: bool = False) -> None:
     """Run `check_run` in a child process. A child that dies or hangs proves nothing, and passes with a warning.
 
     Raises:
@@ -226,7 +230,9 @@ def check_in_subprocess(spec: RunSpec, rank: int = 0, *, may_fork: bool = True) 
     # Under `python -m`, a new interpreter would look for the function in its own `__main__`.
     check, fork = pkgutil.resolve_name(f"{__spec__.name}:_find_error_quietly"), may_fork and fork_safety.is_fork_safe()
     try:
-        error = UserCodeChild.call(check, spec, rank, timeout_seconds=TIMEOUT_SECONDS, fork=fork, import_path=sys.path)
+        error = UserCodeChild.call(
+            check, spec, rank, prefers_sac, timeout_seconds=TIMEOUT_SECONDS, fork=fork, import_path=sys.path
+        )
     except ChildProcessError:
         log.warning("the check of %s did not finish; training starts without it", spec.environment.id)
         return
@@ -234,14 +240,14 @@ def check_in_subprocess(spec: RunSpec, rank: int = 0, *, may_fork: bool = True) 
         raise SimulatorError(error)
 
 
-def _find_error_quietly(spec: RunSpec, rank: int) -> str | None:
+def _find_error_quietly(spec: RunSpec, rank: int, prefers_sac: bool) -> str | None:
     logging.disable(logging.WARNING)  # the learner's simulators log the same warnings
-    return _find_error(spec, rank)
+    return _find_error(spec, rank, prefers_sac)
 
 
-def _find_error(spec: RunSpec, rank: int = 0) -> str | None:
+def _find_error(spec: RunSpec, rank: int = 0, prefers_sac: bool = False) -> str | None:
     try:
-        check_run(spec, rank)
+        check_run(spec, rank, prefers_sac)
     except SimulatorError as error:
         return str(error)
     return None
@@ -264,12 +270,13 @@ def main() -> None:
     """Check the spec on stdin, and exit."""
     parser = argparse.ArgumentParser(description="Check the environment of a run's spec, given as JSON on stdin.")
     parser.add_argument("--conventions", type=int, help="the conventions of a run that is resumed")
-    conventions = parser.parse_args().conventions
-    spec = RunSpec.model_validate_json(sys.stdin.read())
+    parser.add_argument("--prefers-sac", action="store_true", help="refuse actions that GALA-SAC can take")
+    options, spec = parser.parse_args(), RunSpec.model_validate_json(sys.stdin.read())
+    spec = spec if options.conventions is None else spec.with_conventions(options.conventions)
     user_program.host()
     with os.fdopen(os.dup(1), "w") as results, Channel() as channel:
         os.dup2(2, 1)
-        error = _find_error(spec if conventions is None else spec.with_conventions(conventions))
+        error = _find_error(spec, 0, options.prefers_sac)
         json.dump({"error": error, "warnings": [notice.message for notice in channel.pending]}, results)
     exit_now(0 if error is None else SimulatorError.exit_code)
 

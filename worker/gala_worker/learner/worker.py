@@ -98,7 +98,8 @@ class Worker:
         spec = self._plan_file.plan.spec
         if config.is_in_cluster:  # on one machine, the launcher has checked the environment
             count_within_pod(spec)
-            check_in_subprocess(spec, config.rank)
+            prefers_sac = config.plan_file.with_name(names.PREFERS_SAC_FILE).exists()
+            check_in_subprocess(spec, config.rank, prefers_sac=prefers_sac)
         gpus = spec.worker.gpus if pods.uses_gpu(spec, config.rank) else 0
         self._device = choose_device(config.rank, gpus, is_reserved=config.is_in_cluster)
         configure_torch(self._device)

@@ -17,7 +17,6 @@ import torch
 from torch import Generator, Tensor
 from torch.nn import functional
 
-from gala.errors import SimulatorError
 from gala.formats.conventions import CURRENT, ORIGINAL
 from gala_worker.environments.spaces.actions import MixedSpace
 from gala_worker.model.scaling import compute_action_scaling
@@ -29,8 +28,6 @@ MASKED_LOGIT = -1e30
 finite."""
 HALF_LOG_TAU = 0.5 * math.log(2.0 * math.pi)
 MIN_LOG_STD, MAX_LOG_STD = -5.0, 2.0
-MAX_SQUASHED_BOUND = 1e15
-"""A larger bound of an action, such as the largest float32, stands for none."""
 MIN_VARIANCE = 1e-6
 """Added to a state-dependent variance, as in Stable-Baselines3, since all features may be 0."""
 
@@ -450,27 +447,12 @@ class Product(ActionDistribution):
         return torch.cat([each.reshape(*like.shape[:-1], -1).to(torch.float32) for each in actions], -1)
 
 
-def require_bounded_box(space: gymnasium.Space[Any], algorithm: str) -> None:
-    """Raise SimulatorError unless `space` suits a `SquashedGaussian`, which the `algorithm` has."""
-    if isinstance(space, MixedSpace) or not isinstance(space, gymnasium.spaces.Box):
-        found = " and ".join(map(str, space.groups)) if isinstance(space, MixedSpace) else space
-        raise SimulatorError(
-            f"spec.algorithm: {algorithm} needs continuous actions (Box), but the environment's are {found}; use "
-            "GALA-PPO"
-        )
-    if not (np.abs([space.low, space.high]).astype(np.float64) < MAX_SQUASHED_BOUND).all():
-        raise SimulatorError(
-            f"spec.algorithm: {algorithm} needs bounded actions, but the environment's are {space}; give its "
-            "action_space the bounds of the useful actions, or use GALA-PPO"
-        )
-
-
 def make_distribution(
     space: gymnasium.Space[Any], conventions: int = CURRENT, *, squashed: bool = False
 ) -> ActionDistribution:
     """Return the distribution for a space that `adapt_actions` accepts. `conventions` selects the scaling of a Box.
 
-    GALA-SAC's is `squashed`; see `require_bounded_box`.
+    GALA-SAC's is `squashed`; see `describe_unsquashable`.
     """
     if squashed:
         assert isinstance(space, gymnasium.spaces.Box)

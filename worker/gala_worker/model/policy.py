@@ -28,7 +28,7 @@ from gala.spec import RunSpec
 from gala.spec.policy import MIN_CRITIC_WIDTH, Critic
 from gala.spec.policy import Memory as MemorySettings
 from gala_worker.environments.creation.control.correction import restore_spaces
-from gala_worker.environments.spaces.actions import count_mask_flags
+from gala_worker.environments.spaces.actions import count_mask_flags, describe_unsquashable
 from gala_worker.environments.spaces.layout import describe_action_layout, describe_layout
 from gala_worker.environments.spaces.packing import MaskedSpace, list_entries
 from gala_worker.environments.spaces.stored import OWN_SPACES, EnvironmentSpaces
@@ -39,7 +39,6 @@ from gala_worker.model.distributions import (
     StateDependentGaussian,
     make_distribution,
     mask_logits,
-    require_bounded_box,
 )
 from gala_worker.model.flat import ModelDescription
 from gala_worker.model.guard import Guard
@@ -558,8 +557,8 @@ def make_policy(
             "pass dtype= where the environment creates its tensors instead"
         )
     traits = ALGORITHMS.get(algorithm, UNKNOWN)
-    if is_soft := traits.soft_policy:
-        require_bounded_box(action_space, algorithm)
+    if (is_soft := traits.soft_policy) and (problem := describe_unsquashable(action_space)):
+        raise SimulatorError(f"spec.algorithm: {algorithm} {problem}")
     actions = make_distribution(action_space, conventions, squashed=is_soft)
     assert isinstance(observation_space, gymnasium.spaces.Box)  # a `SpaceAdapter` has converted it
     encoders = None

@@ -42,8 +42,8 @@ class _TimeLimit(NamedTuple):
 class SegmentWatch(Protocol):
     """An observer of a collector's segments."""
 
-    def add_steps(self, rewards: npt.NDArray[np.float32], ended: Flags, valid: Flags, rows: int, *shown: Any) -> None:
-        """Note a segment [S, B] with its raw rewards, of which `rows` were made, and its observations and actions."""
+    def add_steps(self, ended: Flags, valid: Flags, rows: int) -> None:
+        """Note a segment [S, B], of which `rows` were made."""
 
 
 class Collector:
@@ -264,7 +264,7 @@ class Collector:
         rewards = self._upload(self._compute_rewards(actions, recording, ended, present))
         inputs = None if observations is None else observations[:-1]
         if self.watch is not None:
-            self.watch.add_steps(self._rewards[:longest], ended, flags[2], int(lengths.sum()), inputs, actions)
+            self.watch.add_steps(ended, flags[2], int(lengths.sum()))
         if self._time_limits:
             self._bootstrap_time_limits(rewards, values)
         if self._lost:  # their return is their state's value, so the steps before them end as a rollout's last one does

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 from gala import names
-from gala.algorithms import ALGORITHMS
+from gala.algorithms import ALGORITHMS, GALA_PPO, GALA_SAC
+from gala.errors import SpecError
 from gala.spec.batch import FIELD, derive_batch
+from gala.spec.checks.former_defaults import with_algorithm
 from gala.spec.checks.unused import describe_unused_fields
 from gala.spec.defaults import DEFAULT_STEPS, MIN_DERIVED_ROLLOUT, choose_defaults
 from gala.spec.learning import DEFAULT_GRADIENT_STEPS, DEFAULT_MODEL_GRADIENT_STEPS, FIRST_STEPS, count_warm_up
@@ -18,6 +21,7 @@ MIN_UPDATES: Final = 100
 """The updates of a learner below which a run gets a warning. Only PPO's have many optimiser steps each."""
 MIN_STEPS: Final = 1000
 """Likewise with a replay buffer, at the default `gradientStepsPerStep`: its gradient steps do not depend on updates."""
+_OF_PPO: Final = {"learning_rate", "rollout_length", "steps_per_update", "rolling_window"}
 
 
 def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
@@ -45,6 +49,20 @@ def list_training_advice(spec: RunSpec) -> list[str]:
     return list(filter(None, warnings))
 
 
+def prefers_sac(run: GalaRun) -> bool:
+    """Return whether a run of GALA-PPO has too few updates, and no setting that GALA-SAC would refuse or misread.
+
+    If its document names no algorithm, it then gets GALA-SAC where the actions allow that.
+    """
+    spec = run.spec
+    is_tuned = spec.hyperparameters.model_dump(include=_OF_PPO, exclude_unset=True, exclude_none=True)
+    if spec.algorithm != GALA_PPO or is_tuned or spec.policy.pretrained or not _describe_few_updates(spec):
+        return False
+    with suppress(SpecError):
+        return len(describe_unused_fields(with_algorithm(run, GALA_SAC).spec)) <= len(describe_unused_fields(spec))
+    return False
+
+
 def _describe_few_updates(spec: RunSpec) -> str:
     traits, hyper = ALGORITHMS[spec.algorithm], spec.hyperparameters
     if spec.trainer is not None:
@@ -66,6 +84,7 @@ def _describe_few_updates(spec: RunSpec) -> str:
         remedy += " together with the number of simulators" * (batch.rollout_length <= MIN_DERIVED_ROLLOUT)
     elif fewer and traits.update == "PPO":
         remedy += "; with totalSimulators in place of simulators, more learners keep the updates"
+    remedy += f"; with continuous actions, {GALA_SAC} needs far fewer steps" * (traits.update == "PPO")
     return (
         f"spec.totalSteps: {spec.total_steps:,} steps leave each learner {updates} update{'s' * (updates > 1)}, too few"
         f" for most tasks; raise it to {least * size:,} or more, or {remedy}"

@@ -10,7 +10,7 @@ import json
 from collections.abc import Iterable
 from typing import Final
 
-from gala.algorithms import ALGORITHMS, GALA_A2C
+from gala.algorithms import ALGORITHMS, GALA_A2C, GALA_PPO, GALA_SAC
 from gala.spec.defaults import choose_defaults
 from gala.spec.parsing import loader
 from gala.spec.run import GalaRun, RunSpec, parse
@@ -68,7 +68,8 @@ def keep_former_defaults(run: GalaRun, started: RunSpec) -> GalaRun:
 
     Raises: SpecError if the document's other fields do not allow them.
     """
-    if run.spec.environment.corrected and "algorithm" not in run.spec.model_fields_set:
+    has_switched = (run.spec.algorithm, started.algorithm) == (GALA_PPO, GALA_SAC)
+    if (run.spec.environment.corrected or has_switched) and "algorithm" not in run.spec.model_fields_set:
         run = with_algorithm(run, started.algorithm)
     spec = _keep_former_fields(run, started)
     kept = set(list_unset_fields(spec)).intersection(find_former_defaults(started))

@@ -133,25 +133,15 @@ def test_a_late_reward_among_dense_ones_is_learned_by_many_simulators(train, oth
         pytest.param({"kwargs": {"length": 16}}, 16, id="they fit"),
         pytest.param({"kwargs": {"length": 3}}, 16, id="they are short"),
         pytest.param({"hyper": {"discount": 0.5}}, 16, id="late rewards do not count"),
-        pytest.param({"task": "CartPole-v1", **USUAL_CREDIT}, 16, id="dense rewards"),
-        pytest.param({"task": "CartPole-v1"}, 64, id="with long credit"),
-        pytest.param(BUSY | {"kwargs": {"ramp": 1.0, "late": 0.0}}, 16, id="a ramp"),
-        pytest.param(BUSY | {"kwargs": {"ramp": 1.0}}, 64, id="it hides a late reward"),
+        pytest.param({"task": "CartPole-v1", **USUAL_CREDIT}, 64, id="dense rewards"),
+        pytest.param(BUSY | {"kwargs": {"ramp": 1.0}}, 64, id="they hide a late reward"),
     ],
 )
 @pytest.mark.parametrize("algorithm", ["GALA-PPO", "PPO"])
-def test_more_simulators_shorten_only_rollouts_that_lose_no_rare_reward(train, algorithm, options, length):
+def test_more_simulators_shorten_only_rollouts_that_lose_no_reward(train, algorithm, options, length):
     _, mode, _ = train(totalSteps=1024, algorithm=algorithm, **options)
     assert mode.batch.rollout_length == length
-    assert ("rare rewards" in str(mode)) == (length > 16)
-
-
-@pytest.mark.parametrize(("late", "length"), [(0.0, 16), (1.0, 64)])
-@pytest.mark.parametrize("sensors", [{"missing": "NaN"}, {"missing": "inf"}, {"copies": 300}, {"noisy": 5}], ids=str)
-def test_missing_noisy_and_wide_observations_hide_no_late_reward(train, sensors, late, length):
-    kwargs = {"ramp": 1.0, "late": late} | sensors
-    _, mode, _ = train("late_rewards:WatchedSow", totalSteps=1024, kwargs=kwargs, **USUAL_CREDIT)
-    assert mode.batch.rollout_length == length
+    assert ("late rewards" in str(mode)) == (length > 16)
 
 
 def remember(name, positions):

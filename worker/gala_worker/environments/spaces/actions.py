@@ -24,6 +24,8 @@ Adapter = Callable[[npt.NDArray[Any]], Any]
 
 _KINDS: Final = (spaces.Discrete | spaces.MultiDiscrete, spaces.MultiBinary, spaces.Box)
 """The order of the parts within a row. Masks cover a policy's first outputs, and log deviations follow its last."""
+MAX_SQUASHED_BOUND: Final = 1e15
+"""A larger bound of an action, such as the largest float32, stands for none."""
 
 
 class Part(NamedTuple):
@@ -164,3 +166,16 @@ def _adapt_part(space: Any) -> tuple[gymnasium.Space[Any], Adapter]:
         return np.asarray(np.clip(whole, low, ceiling), dtype)
 
     return flat, round_actions
+
+
+def describe_unsquashable(space: spaces.Space[Any]) -> str:
+    """Return why a result of `adapt_actions` does not suit a `SquashedGaussian`, with a remedy; "" if it does."""
+    if isinstance(space, MixedSpace) or not isinstance(space, spaces.Box):
+        found = " and ".join(map(str, space.groups)) if isinstance(space, MixedSpace) else space
+        return f"needs continuous actions (Box), but the environment's are {found}; use GALA-PPO"
+    if (np.abs([space.low, space.high]).astype(np.float64) < MAX_SQUASHED_BOUND).all():
+        return ""
+    return (
+        f"needs bounded actions, but the environment's are {space}; give its action_space the bounds of the useful "
+        "actions, or use GALA-PPO"
+    )
