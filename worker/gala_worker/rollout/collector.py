@@ -280,7 +280,7 @@ class Collector:
         self._last = Rollout(self._actor.cache, *parts, num_steps, recording, reward_scale=scale)
         stepper.judge_failures(inputs, stored["parameters"][:-1], stored["actions"][:-1], flags[2], suspects)
         time_shares.switch(time_shares.OTHER)
-        return Segment(self._last, lengths, ended, self._rewards[:longest][flags[2]], cut if cut.any() else None)
+        return Segment(self._last, lengths, ended, cut if cut.any() else None)
 
     def _compute_rewards(
         self, actions: Tensor, recording: Recording | None, ended: Flags, present: Flags

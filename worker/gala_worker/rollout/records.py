@@ -83,8 +83,6 @@ class Segment(NamedTuple):
     """[B], the steps of each simulator."""
     ended: Flags
     """[S, B], the ends of episodes, on the host."""
-    rewards: npt.NDArray[np.float32]
-    """[N], the raw rewards of the valid steps."""
     cut: Flags | None = None
     """[S, B], the ends that are due to a failure, if there are any."""
 

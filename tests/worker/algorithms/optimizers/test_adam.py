@@ -53,19 +53,16 @@ def test_epsilon_is_added_after_the_correction_of_the_bias(form: type[Adam]) -> 
     assert float(parameters) == pytest.approx(-0.5)
 
 
-@pytest.mark.parametrize("memory", [None, 9.0])
 @pytest.mark.parametrize("bad", [math.nan, math.inf])
-def test_a_non_finite_gradient_changes_nothing_and_shows_in_the_norm(
-    form: type[Adam], bad: float, memory: float | None
-) -> None:
+def test_a_non_finite_gradient_changes_nothing_and_shows_in_the_norm(form: type[Adam], bad: float) -> None:
     parameters = start()
     optimizer = form(parameters, epsilon=EPSILON)
     for seed in (1, 3):
-        optimizer.step(start(seed), learning_rate=1e-3, max_gradient_norm=0.5, memory=memory)
+        optimizer.step(start(seed), learning_rate=1e-3, max_gradient_norm=0.5)
     before, state = parameters.clone(), {name: tensor.clone() for name, tensor in optimizer.state.items()}
     gradient = start(2)
     gradient[17] = bad
-    found = optimizer.step(gradient, learning_rate=1e-3, max_gradient_norm=0.5, memory=memory)
+    found = optimizer.step(gradient, learning_rate=1e-3, max_gradient_norm=0.5)
     assert not math.isfinite(found)
     assert torch.equal(parameters, before)
     assert all(torch.equal(tensor, state[name]) for name, tensor in optimizer.state.items())
@@ -83,32 +80,3 @@ def test_restoring_the_state_resumes_exactly(form: type[Adam]) -> None:
     for each in (optimizer, resumed):
         each.step(start(4), learning_rate=1e-3, max_gradient_norm=0.5)
     assert torch.equal(first, second)
-
-
-def test_a_long_memory_averages_the_squares_of_all_steps_alike(form: type[Adam]) -> None:
-    optimizer = form(start(), epsilon=EPSILON)
-    gradients = [start(seed) * (30 if seed == 1 else 1) for seed in range(300)]
-    for gradient in gradients:
-        optimizer.step(gradient, learning_rate=0.01, max_gradient_norm=1e9, memory=1000.0)
-    found = optimizer.state["optimizer.square_average"] / (1 - 0.999**300)
-    torch.testing.assert_close(found, torch.stack(gradients).square().mean(0), rtol=1e-3, atol=0)
-
-
-@pytest.mark.parametrize("earlier", [0, 5000, 10**6], ids=lambda steps: f"after {steps} steps")
-def test_steps_with_a_changing_memory_follow_the_formulas(form: type[Adam], earlier: int) -> None:
-    """The corrected second moment is a running mean. The usual weight of a new square is divided by the memory."""
-    parameters, average, mean_square = torch.zeros(SIZE), torch.zeros(SIZE).double(), torch.zeros(SIZE).double()
-    optimizer = form(parameters, epsilon=EPSILON)
-    if earlier:
-        optimizer.state[STEPS].fill_(earlier)
-        optimizer.state["optimizer.square_average"].copy_(mean_square.fill_(1e-4) * (1 - 0.999**earlier))
-    for k, memory in enumerate([4.0, None, 2.0, 400.0, 1e4] * 4):
-        steps, gradient = earlier + k + 1, start(k) * (1.0 if k % 3 else 0.01)
-        clipped = gradient.double() * min(1.0, 3.0 / float(gradient.norm()))
-        usual = 0.001 / (1 - 0.999**steps)
-        mean_square.lerp_(clipped.square(), usual if memory is None else max(usual / memory, 1 / steps))
-        average.lerp_(clipped, 0.1)
-        parameters.zero_()
-        optimizer.step(gradient, learning_rate=1.0, max_gradient_norm=3.0, memory=memory)
-        expected = -average / (1 - 0.9**steps) / (mean_square.sqrt() + EPSILON)
-        torch.testing.assert_close(parameters.double(), expected, rtol=1e-4, atol=1e-5)

@@ -132,7 +132,8 @@ def test_so_it_does_with_other_networks_and_recomputed_values(policy):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("episodes", [[17], [18], [45], [17, 30, 9]], ids=str)
-def test_the_first_steps_of_episodes_that_outlast_the_rollout_keep_their_uses(episodes):
+@pytest.mark.parametrize("is_dense", [False, True])
+def test_the_first_steps_of_episodes_that_outlast_the_rollout_keep_their_uses(episodes, is_dense):
     ends = np.cumsum(np.resize(episodes, 32))
-    found = measure(Probes(set(ends.tolist()), ends[:1] - 1, False), 16, 140, discount=0.99, gaeLambda=1.0)
+    found = measure(Probes(set(ends.tolist()), ends[:1] - 1, is_dense), 16, 140, discount=0.99, gaeLambda=1.0)
     np.testing.assert_allclose(found.uses[ends[0] :], EPOCHS)

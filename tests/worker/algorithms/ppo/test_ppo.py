@@ -244,7 +244,7 @@ def test_the_linear_clip_range_schedule_decays_to_zero(monkeypatch: pytest.Monke
     seen: list[float] = []
 
     def watched(behaviour: Tensor, valid: Tensor, clip_range: Tensor) -> Any:
-        seen.append(float(clip_range.min()))
+        seen.append(clip_range)
         return make_clipped_objective(behaviour, valid, clip_range)
 
     monkeypatch.setattr("gala_worker.algorithms.ppo.gradient.make_clipped_objective", watched)

@@ -141,10 +141,7 @@ def test_a_step_follows_the_gradient_of_the_objective_clipped_against_the_policy
             torch.stack(acted[: (len(acted) - 2) // 3 * 3][-len(window.valid) :]), window.actions
         )
         ratio = (policy.actions.log_prob(parameters[:-1], window.actions) - behaviour).exp()
-        scales = learner.rule.scales
-        width = 0.02 * (advantages.abs() / (4 * scales.deviation)).clamp(min=1)
-        gain = torch.minimum(ratio * advantages, ratio.clamp(1 - width, 1 + width) * advantages)
-        gain = gain - (scales.excess - 1) / 100 * scales.deviation * (ratio - 1 - ratio.log())
+        gain = torch.minimum(ratio * advantages, ratio.clamp(0.98, 1.02) * advantages)
         gain = gain + hyper.entropy_coefficient * policy.actions.entropy(parameters[:-1])
         learner.flat.differentiate((hyper.value_coefficient * (returns - values[:-1]) ** 2 - gain)[window.valid].mean())
         expected.append(learner.flat.gradient.clone())

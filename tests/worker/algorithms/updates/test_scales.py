@@ -33,15 +33,14 @@ def test_rollouts_without_the_rare_loss_keep_its_scale_whatever_the_rewards_divi
 
 def test_normally_distributed_advantages_keep_the_usual_limits():
     scales = RunningScales()
-    add(scales, returns := np.random.default_rng(0).normal(5, 3, SIZE))
+    add(scales, np.random.default_rng(0).normal(5, 3, SIZE))
     assert scales.excess == 1
-    assert scales.outlier > np.abs(returns - 5).max()
 
 
 @pytest.mark.parametrize(("loss", "unit"), [(-2000, None), (np.nan, 1.0)], ids=["clipped", "not finite"])
 def test_clipped_rewards_and_bad_data_leave_the_usual_update(loss, unit):
     add(scales := RunningScales(), bet(loss), unit=unit)
-    assert (scales.deviation, scales.excess, scales.outlier, scales.checkpoint_tensors()) == (None, 1, np.inf, {})
+    assert (scales.deviation, scales.excess, scales.checkpoint_tensors()) == (None, 1, {})
 
 
 def test_the_scales_are_resumed_and_are_optional():

@@ -1,4 +1,4 @@
-"""The credit that a rolling window gives a step for later rewards. README.md in this folder has the formulas."""
+"""The credit that a rolling window gives a step for later rewards. README.md in `updates` has the formulas."""
 
 from __future__ import annotations
 
@@ -23,18 +23,6 @@ def count_reach(trace: float, most: int) -> int:
     return math.ceil(min(most, math.log(LEAST_CREDIT, trace) if 0 < trace < 1 else math.inf if trace else 0))
 
 
-def are_rewards_rare(rewards: npt.NDArray[np.float32], length: int) -> bool:
-    """Return whether most of these raw rewards [N] are 0, or few in a rollout of this `length` stand out.
-
-    One in every k steps has a kurtosis of about k.
-    """
-    if 2 * np.count_nonzero(rewards) <= len(rewards):
-        return True
-    with np.errstate(all="ignore"):
-        squares = np.square(rewards - rewards.mean(dtype=np.float64), dtype=np.float64)
-        return bool(np.square(squares).mean() > length / 2 * squares.mean() ** 2)
-
-
 class CreditGuard:
     """Holds back steps that would otherwise be learned from before a reward that whole rollouts credit to them.
 
@@ -50,8 +38,8 @@ class CreditGuard:
         """The first step of each simulator's episode, and the length of its last one."""
         self._is_steady = np.zeros(num_simulators, np.bool_)
         """Whether its last episode was its first, or as long as the one before."""
-        self.longest = 0
-        """The length of the longest episode that has ended."""
+        self.releases_many = False
+        """Whether more than T steps may become ready at once: credit is long, and an episode has outlasted T."""
 
     def add(self, before: Counts, ended: Flags) -> None:
         """Note the episodes that `ended` [S, B] in the steps from `before` on."""
@@ -61,7 +49,7 @@ class CreditGuard:
             self._is_steady[which] = (lengths == earlier) | (earlier == 0)
             self._last_length[which] = lengths
             self._began[which] += lengths
-            self.longest = max(self.longest, int(lengths.max()))
+            self.releases_many |= self._is_long and bool(lengths.max() > self._length)
 
     def count_ready(self, end: Counts) -> Counts:
         """Return how many of each simulator's `end` steps need not wait. At most T do."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from typing import Any, NamedTuple, SupportsFloat
 
 import torch
@@ -34,10 +33,6 @@ class Objective(NamedTuple):
     """The divisor of normalised advantages; None for each minibatch's standard deviation."""
     advantage_centre: Number | None = None
     """The number that is subtracted from them; None for each minibatch's mean."""
-    outlier: Number = math.inf
-    """The clip range of a larger advantage, before normalisation, is wider in proportion to it."""
-    kl_coefficient: Number | None = None
-    """The weight in the loss of the KL from the policy that acted."""
 
 
 class Terms(NamedTuple):
@@ -149,7 +144,6 @@ class PPOGradient(Gradient):
         if (bound := hyper.value_clip_range) is not None:
             acted = select(samples.values)
             values = values.clamp(acted - bound, acted + bound)
-        ranges = objective.clip_range * (torch.where(valid, advantages, 0.0).abs() / objective.outlier).clamp(min=1.0)
         loss = a2c_loss(
             log_prob,
             distribution.entropy(parameters),
@@ -159,23 +153,19 @@ class PPOGradient(Gradient):
             if hyper.normalize_advantages
             else advantages,
             valid,
-            objective=make_clipped_objective(behaviour_log_prob, valid, ranges),
+            objective=make_clipped_objective(behaviour_log_prob, valid, objective.clip_range),
             value_coefficient=hyper.value_coefficient,
             entropy_coefficient=objective.entropy_coefficient,
             reduction=hyper.loss_reduction,
         )
         total, auxiliary = loss.total, loss.total.new_zeros(())
-        if objective.kl_coefficient is not None:
-            log_ratio = torch.where(valid, log_prob - behaviour_log_prob, 0.0)
-            count = valid.sum().clamp(min=1) if hyper.loss_reduction == "mean" else 1
-            total = total + objective.kl_coefficient * (log_ratio.expm1() - log_ratio).sum() / count
         if self._auxiliary is not None:
             positions = torch.arange(self._rollout.valid.numel(), device=indices.device)
             positions = positions if samples.starts is None else positions.view_as(samples.starts)
             auxiliary = self._auxiliary.compute(self._rollout, select(positions).flatten())
             total = total + (hyper.auxiliary_coefficient or 0.0) * auxiliary
         self._flat.differentiate(total)
-        _, clip_fraction = measure_divergence(log_prob, behaviour_log_prob, valid, ranges)
+        _, clip_fraction = measure_divergence(log_prob, behaviour_log_prob, valid, objective.clip_range)
         kl, _ = measure_divergence(log_prob, behaviour_log_prob, valid & select(samples.recent), 1.0)
         steps = valid.sum(dtype=torch.float32)
         return Terms(

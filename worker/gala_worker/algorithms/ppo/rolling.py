@@ -17,8 +17,6 @@ from __future__ import annotations
 
 import itertools
 import math
-import statistics
-from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Final
@@ -29,7 +27,6 @@ from torch import Tensor
 
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.ppo.centre import RunningCentre
-from gala_worker.algorithms.ppo.credit import LONG_CREDIT, are_rewards_rare
 from gala_worker.algorithms.ppo.pace import WindowPace
 from gala_worker.algorithms.ppo.rate_factor import MAX_RATE_FACTOR, adapt_rate_factor, choose_nominal_factor
 from gala_worker.algorithms.ppo.rule import ADAPTATION_FACTOR, PPO, Guidance, UpdateState
@@ -44,12 +41,6 @@ from gala_worker.system import time_shares
 ADAPTATIONS_PER_UPDATE: Final = 2
 """An adaptive rate changes by at most `ADAPTATION_FACTOR` to this power in one update. The window's KL follows a new
 rate only within about an update, so faster changes would swing between the rate's bounds."""
-MIN_RARE_LENGTH: Final = 32
-"""A window judges rewards as for a rollout of at least this length. In less, dense ones seem rare."""
-OUTLIER_RATIO: Final = 4.0
-NORM_UPDATES: Final = 20
-"""Where a minibatch may hold one scene, gradients are clipped only above `OUTLIER_RATIO` times their mean norm in this
-many updates. The clip would otherwise give all scenes one weight, whatever the size of their rewards."""
 
 
 class RollingUpdate:
@@ -67,12 +58,8 @@ class RollingUpdate:
         length = hyperparameters.rollout_length
         replays = ppo.policy.memory is not None and not ppo.policy.trunk.sees_images and ppo.horizon > length
         self._window = Window(hyperparameters, num_rows, context=ppo.horizon if replays else 1)
-        self._rewards = list[np.ndarray]() if hyperparameters.trace**length >= LONG_CREDIT else None
-        """The latest raw rewards, while rare ones would change the window and have not yet done so."""
         parts = 1 if ppo.policy.memory is None else hyperparameters.minibatches
         self._centre = RunningCentre(self._size, hyperparameters.trace, parts)
-        self._norms: deque[float] = deque(maxlen=NORM_UPDATES)
-        """The mean gradient norms of the last updates."""
         self._loaded: Contents | None = None
         self._minibatches: Iterator[Tensor] = iter(())
         self._factor = self._nominal = float(MAX_RATE_FACTOR)
@@ -101,7 +88,10 @@ class RollingUpdate:
         self._nominal = min(self._nominal, ring.num_contributors)
         self._factor = min(self._factor, self._nominal * correction)
         state, mixes, has_failed = ppo.begin_update(progress, keep_parameters=measure_update), 0, False
-        self._guidance = self._choose_guidance(progress, independent=independent)
+        rate = scheduled_learning_rate(hyper, progress) * self._factor
+        adaptation = ADAPTATION_FACTOR ** (ADAPTATIONS_PER_UPDATE / (hyper.epochs * hyper.minibatches))
+        self._guidance = Guidance(rate, adaptation, is_fresh=False)
+        ppo.weighing.begin_update(self._centre, independent=independent)
         pace.begin_update()
         while not (state.terms and (pace.rows >= self._size or ring.is_complete or has_failed)) and not is_outdated():
             pace.begin_segment(self._window.next_rows)
@@ -120,14 +110,13 @@ class RollingUpdate:
             has_failed = not math.isfinite(sum(state.read_norms()))
             self._is_spoiled |= has_failed
             self._centre.add_segment(segment.lengths, segment.ended)
-            self._judge_rewards(segment.rewards)
             self._load(self._window.append(segment, may_wait=not ring.is_complete), independent=independent)
         if not state.terms:
             return None
         details = {"explainedVariance": ppo.gradient.explain_variance(), "updateKl": state.terms[-1].kl}
         update = ppo.end_update(state, details, measure_update=measure_update)
         if not update.is_skipped:
-            self._norms.append(update.step.gradient_norm)
+            ppo.weighing.add_norm(update.step.gradient_norm)
         limit = hyper.clip_range**2 if hyper.target_kl is None else hyper.target_kl
         kl = float(update.details["approxKl"])
         self._nominal = choose_nominal_factor(ring.num_contributors, min(mixes, pace.made))
@@ -138,25 +127,6 @@ class RollingUpdate:
         collector.stepper.hooks.after_rollout()
         ring.end_update()
         return update
-
-    def _judge_rewards(self, latest: np.ndarray) -> None:
-        """Tell the window for good if rewards are rare."""
-        if (parts := self._rewards) is None:
-            return
-        parts.append(latest)
-        if self._loaded is None or sum(map(len, parts)) >= self._ppo.horizon * self._num_rows:
-            rewards, self._rewards = np.concatenate(parts), []
-            if len(rewards) and are_rewards_rare(rewards, max(self._hyper.rollout_length, MIN_RARE_LENGTH)):
-                self._window.has_rare_rewards, self._rewards = True, None
-
-    def _choose_guidance(self, progress: float, *, independent: bool) -> Guidance:
-        hyper, has_scenes = self._hyper, self._norms and (independent or self._centre.centre is not None)
-        return Guidance(
-            scheduled_learning_rate(hyper, progress) * self._factor,
-            least_limit=OUTLIER_RATIO * statistics.fmean(self._norms) if has_scenes else 0.0,
-            adaptation_factor=ADAPTATION_FACTOR ** (ADAPTATIONS_PER_UPDATE / (hyper.epochs * hyper.minibatches)),
-            is_fresh=False,
-        )
 
     def _follow_schedule(self, ring: Ring) -> None:
         """Lower the learning rate within an update, which may last long for a slow learner."""
@@ -170,7 +140,7 @@ class RollingUpdate:
         if due and not self._is_spoiled:
             time_shares.switch(time_shares.LEARNING)
             has_old_steps = self._loaded is not None and self._loaded.rollout.recent is not None
-            guidance = self._guidance._replace(advantage_centre=self._centre.centre, has_old_steps=has_old_steps)
+            guidance = self._guidance._replace(has_old_steps=has_old_steps)
             self._ppo.descend(itertools.islice(self._minibatches, due), state, guidance)
 
     def _load(self, contents: Contents | None, *, independent: bool) -> None:

@@ -7,7 +7,6 @@ needs a `Recording` instead of cached activations. `PPO.update` learns from a wh
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cache
@@ -23,9 +22,9 @@ from gala_worker.algorithms.optimizers.outer_momentum import OuterMomentum
 from gala_worker.algorithms.optimizers.rmsprop import Step
 from gala_worker.algorithms.ppo.centre import MIN_EPISODES
 from gala_worker.algorithms.ppo.gradient import Chosen, Objective, PPOGradient, Terms, replay
+from gala_worker.algorithms.ppo.weighing import Weighing
 from gala_worker.algorithms.updates.losses import A2CLoss, measure_divergence
 from gala_worker.algorithms.updates.result import Update
-from gala_worker.algorithms.updates.scales import RARE_EXCESS, RunningScales
 from gala_worker.algorithms.updates.schedules import (
     scheduled_entropy_coefficient,
     scheduled_learning_rate,
@@ -45,12 +44,6 @@ ADAPTIVE_RATES: Final = (1e-5, 1e-2)
 MAX_UPDATE_KL: Final = 2.0
 """The largest KL of an update with momentum, as a multiple of the target KL or else of the squared clip range. An
 update that moves every probability ratio to the edge of the clip range has a KL of half that square."""
-KL_PENALTY: Final = 0.01
-"""The KL's weight for each unit of `RunningScales.excess` above 1. The clip hardly restrains one large advantage among
-many small ones. With this penalty, the policy moves in proportion to their sum."""
-RESTART_GROWTH: Final = 10.0
-"""Adam starts anew if one reward raises the rewards' divisor by this factor. Its moments, which stem from the small
-rewards alone, would slow the correction for many updates. Synchronous ranks keep theirs, which must stay equal."""
 
 Average = Callable[[float, float], tuple[float, float]]
 """Takes a minibatch's valid steps and its KL, averages `flat.gradient` over all ranks, and returns their mean KL and
@@ -71,11 +64,6 @@ class Guidance(NamedTuple):
 
     learning_rate: float
     """An adaptive schedule ignores it."""
-    advantage_scale: float | None = None
-    advantage_centre: float | None = None
-    """See `Objective`. The running scales replace the scale once they are known."""
-    least_limit: float = 0.0
-    """No gradient is clipped to less than this norm."""
     adaptation_factor: float = ADAPTATION_FACTOR
     is_fresh: bool = True
     """Whether the update began with the parameters that acted, so that its first KL is only rounding."""
@@ -88,7 +76,6 @@ class _AdamStride(NamedTuple):
 
     learning_rate: Number
     max_gradient_norm: Number
-    memory: Number | None
 
 
 @dataclass(slots=True)
@@ -126,14 +113,12 @@ class PPO:
         self._batch: Batch | None = None
         self.generator = torch.Generator().manual_seed(seed)
         """The source of the minibatches' order."""
-        self.scales = RunningScales()
-        self._unit = 0.0
-        """The rewards' divisor at the last optimiser step; 0 if it is unknown."""
+        self.weighing = Weighing()
+        self.scales = self.weighing.scales
         self.gradient = backend.build(PPOGradient, policy, flat, hyperparameters, self.scales, backend)
         self.optimizer = backend.build(Adam, flat.trainable, epsilon=hyperparameters.adam_epsilon)
         self.learning_rate = hyperparameters.learning_rate
         """The rate of the last step. An adaptive one is not stored, since it finds its level within a few updates."""
-        self._moments: tuple[float, float] | None = None
         self.momentum: OuterMomentum | None = None
         """Extends every `update`, if it is set. Its owner prepares it before an update, and stores its state."""
         self._learn_step = cache(lambda why: backend.compile(self._learn, "the gradient step", obstacle=why))
@@ -176,35 +161,22 @@ class PPO:
         samples = self.gradient.load(rollout, recompute_values=False)
         details = {"explainedVariance": self.gradient.explain_variance()}
         guidance = Guidance(scheduled_learning_rate(hyper, progress))
+        self.weighing.begin_update()
         # A small part of a minibatch often lacks a rare penalty, and would be scaled up as if there were none. With
         # memory a minibatch has whole columns, and centring on few of them takes the better action's lead away.
         has_few_columns = self.policy.memory is not None and hyper.minibatches > max(1, samples / MIN_EPISODES)
-        is_part = has_few_columns or (self._batch is not None and self._batch.is_split)
+        is_split = self._batch is not None and self._batch.is_split
         for epoch in range(hyper.epochs):
             if epoch and hyper.recompute_advantages:
                 self.gradient.load(rollout, recompute_values=True)
-            if is_part and (not epoch or hyper.recompute_advantages):
-                centre, scale = self._measure_advantages(rollout.valid.shape[1])
-                guidance = guidance._replace(advantage_scale=scale, advantage_centre=centre)
+            if (has_few_columns or is_split) and (not epoch or hyper.recompute_advantages):
+                self.weighing.add_part(self.gradient.measure_advantages(), rollout.valid.shape[1], is_split=is_split)
             if not self.descend(self.shuffle(samples, hyper.minibatches), state, guidance, average):
                 break
         if momentum is not None and state.before is not None:
             momentum.extend_(self._flat.trainable, state.before)
             details["updateKl"] = self._limit_divergence(rollout, state.before)
         return self.end_update(state, details, measure_update=measure_update)
-
-    def _measure_advantages(self, columns: int) -> tuple[float, float] | tuple[None, None]:
-        """Return the mean and the deviation of the loaded advantages, which have this many simulators.
-
-        A part of a batch with fewer than `MIN_EPISODES` of them takes running means, which span as many. They are
-        None if they are not finite, so that only the minibatches with bad data are skipped.
-        """
-        if not math.isfinite(sum(moments := self.gradient.measure_advantages())):
-            return None, None
-        if self._batch is not None and self._batch.is_split:
-            weight, (mean, variance) = min(1.0, columns / MIN_EPISODES), self._moments or moments
-            moments = self._moments = mean + weight * (moments[0] - mean), variance + weight * (moments[1] - variance)
-        return moments[0], moments[1] ** 0.5
 
     def begin_update(self, progress: float, *, keep_parameters: bool) -> UpdateState:
         """Return the state of a new update, with the loss's schedules at `progress` in [0, 1]."""
@@ -226,21 +198,16 @@ class PPO:
         self, minibatches: Iterable[Tensor], state: UpdateState, guidance: Guidance, average: Average | None = None
     ) -> bool:
         """Queue an optimiser step for each minibatch of loaded samples. Return False if the target KL stops them."""
-        hyper, target = self.hyperparameters, self.hyperparameters.target_kl
-        if average is None and 0 < RESTART_GROWTH * self._unit < self.scales.unit:
+        hyper, target, numbers = self.hyperparameters, self.hyperparameters.target_kl, self.weighing.choose()
+        if numbers.restarts_optimizer and average is None:  # synchronous ranks' moments must stay equal
             for tensor in self.optimizer.state.values():
                 tensor.zero_()
-        self._unit = self.scales.unit if self.scales.deviation else 0.0
-        scale = self.scales.deviation or guidance.advantage_scale or None
-        penalty = KL_PENALTY * (self.scales.excess - 1) * (1.0 if hyper.normalize_advantages else scale or 0.0)
-        objective = Objective(
-            *state.objective[:2], scale, guidance.advantage_centre, self.scales.outlier, penalty or None
-        )
+        objective = state.objective._replace(advantage_scale=numbers.scale, advantage_centre=numbers.centre)
         if not (is_adaptive := hyper.learning_rate_schedule == "adaptive"):
             self.learning_rate = guidance.learning_rate
         for chosen in map(self.gradient.choose, minibatches):
             if average is None and target is None:
-                stride = self._choose_stride(self.scales.excess, guidance)
+                stride = self._choose_stride(self.scales.excess, numbers.least_limit)
                 terms, norm = self._learn_step(self.gradient.obstacle)(chosen, objective, stride)
                 state.terms.append(terms)
             else:  # the host decides between the step's halves
@@ -254,20 +221,18 @@ class PPO:
                         self.learning_rate = adapt_learning_rate(self.learning_rate, kl, target, factor)
                     elif kl > STOPPING_FACTOR * target:
                         return False
-                norm = self._optimizer_step(self._choose_stride(excess, guidance))
+                norm = self._optimizer_step(self._choose_stride(excess, numbers.least_limit))
             state.gradient_norms.append(norm)
         return True
 
-    def _choose_stride(self, excess: float, guidance: Guidance) -> _AdamStride:
-        limit = max(excess * self.hyperparameters.max_gradient_norm, guidance.least_limit)
-        return _AdamStride(self.learning_rate, limit, (excess / RARE_EXCESS) ** 2 if excess > RARE_EXCESS else None)
+    def _choose_stride(self, excess: float, least_limit: float) -> _AdamStride:
+        return _AdamStride(self.learning_rate, max(excess * self.hyperparameters.max_gradient_norm, least_limit))
 
     def _learn(self, chosen: Chosen, objective: Objective, stride: _AdamStride) -> tuple[Terms, SupportsFloat]:
         return self.gradient.differentiate(chosen, objective), self._descend(stride)
 
     def _descend(self, stride: _AdamStride) -> SupportsFloat:
-        rate, limit, memory = stride
-        return self.optimizer.step(self._flat.gradient, learning_rate=rate, max_gradient_norm=limit, memory=memory)
+        return self.optimizer.step(self._flat.gradient, **stride._asdict())
 
     def end_update(self, state: UpdateState, further: Mapping[str, SupportsFloat], *, measure_update: bool) -> Update:
         """Return the result of an update that has seen at least one minibatch, with `further` details."""

@@ -85,8 +85,6 @@ class Window:
         self._max_splits = max(1, min(limits))
         self._longest_segment = max(segments)
         self._guard, self._shares = CreditGuard(self._length, num_simulators, hyper.trace), Shares(num_simulators)
-        self.has_rare_rewards = False
-        """If so, and episodes outlast T, steps leave by their age. Those that waited together cannot push any out."""
         self._scale: float | None = None
         """The `Rollout.reward_scale` of the last segment."""
         self._buffers: list[Tensor] = []
@@ -180,7 +178,7 @@ class Window:
         t, columns = np.nonzero(np.arange((ready - self._ready).max())[:, None] < ready - self._ready)
         self._ready_at[self._locate(self._ready[columns] + t, columns)] = end[columns]
         self._ready, self._moved, span = ready, end, self._length
-        if not (self.has_rare_rewards and self._guard.longest > span):
+        if not self._guard.releases_many:
             self._start = np.maximum(self._first, ready - span)
         else:  # a step leaves at the age T, however many become ready at once
             steps = self._start + np.arange((ready - self._start).max())[:, None]

@@ -69,13 +69,13 @@ def make_clipped_objective(
     """Return the `objective` with which `a2c_loss` is PPO's loss (equation 7). Advantages are used as given.
 
     policy = -mean(min(ratio * A, clip(ratio, 1 - clip_range, 1 + clip_range) * A)),
-    where ratio = exp(log_prob - behaviour_log_prob). Each transition may have its own `clip_range`.
+    where ratio = exp(log_prob - behaviour_log_prob).
     """
 
     def clipped(log_prob: Tensor, advantages: Tensor) -> Tensor:
         ratio = torch.exp(log_prob - torch.where(valid, behaviour_log_prob.detach(), 0.0))
-        low, high = torch.as_tensor(1.0 - clip_range), torch.as_tensor(1.0 + clip_range)
-        return torch.minimum(ratio * advantages, ratio.clamp(low, high) * advantages)
+        bounded = ratio.clamp(1.0 - clip_range, 1.0 + clip_range)  # type: ignore[arg-type]  # both have one type
+        return torch.minimum(ratio * advantages, bounded * advantages)
 
     return clipped
 

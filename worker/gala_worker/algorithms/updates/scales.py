@@ -1,12 +1,10 @@
 """Running scales of the advantages, with which a rare large reward counts in full.
 
-The usual PPO and A2C bound a step's influence in four ways, and so follow the typical outcome instead of the mean:
+The usual PPO and A2C bound a step's influence in two ways, and so follow the typical outcome instead of the mean:
 
     the usual update                         here
     divides by a minibatch's deviation       divides by s, the deviation over the last `MEMORY_STEPS`
     clips the gradient at maxGradientNorm    clips at maxGradientNorm * e,  e = max(1, largest recent |A| / 4s)
-    clips the ratio at 1 +- clipRange        clips at 1 +- clipRange * max(1, |A| / 4s), and adds (e - 1) KL / 100
-    Adam divides by the last 1,000 steps     by the last 1,000 * max(1, e / 4)^2
 
 No reward that is clipped to [-1, 1] is large, so such runs keep the usual update.
 """
@@ -32,9 +30,6 @@ MEMORY_STEPS: Final = 32_768
 """The span of the running values. It holds several outcomes that come once in a few thousand steps."""
 USUAL_PEAK: Final = 4.0
 """About the largest of that many normally distributed advantages, in standard deviations."""
-RARE_EXCESS: Final = 4.0
-"""Above this e, Adam would remember so few large advantages that each inflates its own divisor. They are about
-(4e)^2 steps apart."""
 LEAST_WEIGHT: Final = 1e-20
 """The weight of a learner that has seen no reward."""
 
@@ -55,14 +50,9 @@ class RunningScales:
         return math.sqrt(self._variance) or None
 
     @property
-    def outlier(self) -> float:
-        """The size beyond which an advantage has a wider clip range."""
-        return USUAL_PEAK * (self.deviation or math.inf)
-
-    @property
     def excess(self) -> float:
         """e, the factor on `maxGradientNorm`."""
-        return max(1.0, self._peak / self.outlier)
+        return max(1.0, self._peak / (USUAL_PEAK * (self.deviation or math.inf)))
 
     def get_weight(self, *, normalised: bool) -> float:
         """Return the raw reward that an advantage of 1 stands for, also if advantages are `normalised` by s."""

@@ -8,7 +8,6 @@ Shapes: N transitions, which are rows here and columns within `gala_worker.backe
 
 from __future__ import annotations
 
-import math
 from dataclasses import replace
 from typing import Any, NamedTuple
 
@@ -99,8 +98,6 @@ class NumpyLoss:
         entropy_coefficient: float,
         scale: float | None = None,
         centre: float | None = None,
-        outlier: float = math.inf,
-        kl_coefficient: float | None = None,
     ) -> Terms:
         """Differentiate on the valid transitions `chosen`: PPO's loss with a `clip_range`, and otherwise A2C's."""
         mlp, hyper, count = self.mlp, self._hyper, len(chosen)
@@ -115,26 +112,22 @@ class NumpyLoss:
         parameters = mlp.to_parameters(activations[-1], masks)
         log_prob, entropy, backward = mlp.distribution.evaluate(parameters, transitions.actions.take(chosen, 0))
         advantages = transitions.advantages.take(chosen)
-        penalty, kl_coefficient = 0.0, kl_coefficient or 0.0
         if clip_range is None:
             objective, by_log_prob, kl, clip_fraction = log_prob * advantages, advantages, 0.0, 0.0
         else:
             assert transitions.behaviour_log_prob is not None
-            ranges = clip_range * np.maximum(np.abs(advantages) / outlier, 1.0)
             if hyper.normalize_advantages and count > 1:
                 advantages -= _sum(advantages) / count if centre is None else centre
                 advantages /= (scale or (_sum(np.square(advantages)) / (count - 1)) ** 0.5) + NORMALISATION_EPSILON
             log_ratio = log_prob - transitions.behaviour_log_prob.take(chosen)
             ratio = np.exp(log_ratio)
-            clipped = np.minimum(np.maximum(ratio, 1.0 - ranges), 1.0 + ranges)
+            clipped = np.minimum(np.maximum(ratio, 1.0 - clip_range), 1.0 + clip_range)
             divergences = ratio - 1.0 - log_ratio
-            penalty = kl_coefficient * _sum(divergences) / count
             if transitions.recent is not None:
                 divergences = divergences[transitions.recent.take(chosen)]
             kl, clip_fraction = _sum(divergences) / max(1, len(divergences)), np.count_nonzero(clipped != ratio) / count
             unclipped, objective = ratio * advantages, clipped * advantages
             by_log_prob = unclipped * (unclipped <= objective)  # a product, so that NaN reaches the gradient
-            by_log_prob -= kl_coefficient * (ratio - 1.0)
             np.minimum(unclipped, objective, out=objective)
         gradient = backward(-weight * by_log_prob, -weight * entropy_coefficient)
         if masks is not None:
@@ -154,7 +147,7 @@ class NumpyLoss:
         mlp.critic.backward(activations, slope * errors, self._of_critic)
 
         policy, value, mean_entropy = -_sum(objective) / count, _sum(np.square(errors)) / count, _sum(entropy) / count
-        total = policy + hyper.value_coefficient * value - entropy_coefficient * mean_entropy + penalty
+        total = policy + hyper.value_coefficient * value - entropy_coefficient * mean_entropy
         return Terms(total * count * weight, policy, value, mean_entropy, kl, clip_fraction, count)
 
 

@@ -9,7 +9,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from gala_worker.algorithms.optimizers.adam import AVERAGE_DECAY, SQUARE_AVERAGE_DECAY, Adam, weigh_squares
+from gala_worker.algorithms.optimizers.adam import AVERAGE_DECAY, SQUARE_AVERAGE_DECAY, Adam
 from gala_worker.algorithms.optimizers.clipping import NORM_EPSILON
 from gala_worker.algorithms.optimizers.momentum import DECAY
 from gala_worker.algorithms.optimizers.rmsprop import RMSprop
@@ -29,16 +29,14 @@ class NumpyAdam(Adam):
         self._arrays = [each.numpy() for each in (self._parameters, *self.state.values(), self._average.clone())]
 
     @np.errstate(all="ignore")
-    def step(self, gradient: Tensor, *, learning_rate: Any, max_gradient_norm: Any, memory: Any = None) -> float:
+    def step(self, gradient: Tensor, *, learning_rate: Any, max_gradient_norm: Any) -> float:
         (parameters, average, square_average, counter, scratch), slope = self._arrays, gradient.numpy()
         if not (norm := _compute_norm(slope, squares=scratch)) < math.inf:
             return norm
         clip = min(1.0, max_gradient_norm / (norm + NORM_EPSILON))
         counter[()] = steps = int(counter) + 1
-        is_usual = memory is None or steps == 1
-        decay, gain = (SQUARE_AVERAGE_DECAY, 1.0 - SQUARE_AVERAGE_DECAY) if is_usual else weigh_squares(steps, memory)
-        scratch *= gain * clip * clip
-        square_average *= decay
+        scratch *= (1.0 - SQUARE_AVERAGE_DECAY) * clip * clip
+        square_average *= SQUARE_AVERAGE_DECAY
         square_average += scratch
         average *= AVERAGE_DECAY
         average += np.multiply(slope, (1.0 - AVERAGE_DECAY) * clip, out=scratch)
