@@ -33,6 +33,9 @@ SPANS: Final = (1, 4, 16, 64)
 """A feature is a sum over this many last steps."""
 SLOPES: Final = (-3.0, -1.0, -0.3, 0.3, 1.0, 3.0)
 """b, for features with a standard deviation of 1."""
+LEVELS: Final = (-0.5, 0.0, 0.5)
+"""A continuous action has a feature for exceeding each. Once a policy keeps to a harmful range, its failures count
+against the action's size, but not against these."""
 MAX_ENTRIES: Final = 16
 """The entries of an action and of an observation, and the values of a discrete action, that have features."""
 
@@ -87,7 +90,7 @@ class Suspicion:
         others = self._distribution.sample(parameters.float().repeat(DRAWS - 1, 1), self._generator)
         drawn = torch.cat((actions, others)).reshape(DRAWS, len(actions), -1)[..., :MAX_ENTRIES]
         if drawn.is_floating_point():
-            features = torch.cat((drawn, drawn.abs()), 2)
+            features = torch.cat((drawn, drawn.abs(), *((drawn > each).float() for each in LEVELS)), 2)
         else:
             features = (drawn[..., None] == torch.arange(MAX_ENTRIES)).flatten(2).float()
         features = features - features.mean(0)
