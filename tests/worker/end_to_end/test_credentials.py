@@ -45,5 +45,10 @@ def test_a_stored_run_keeps_its_credential_in_private_files_only(tmp_path, monke
     assert sorted(file.name for file in holders) == ["galarun.yaml", "plan.json"]
     code = [folder / "code.pkl", *folder.glob("code/*.tar.gz")]
     assert {file.stat().st_mode & 0o777 for file in (*holders, *code)} == {0o600}
+    stored = [file for file in (tmp_path / "bucket").rglob("*") if file.is_file()]
+    secret = [file for file in stored if KEY.encode() in file.read_bytes() or file.name.endswith((".pkl", ".tar.gz"))]
+    assert {file.name for file in secret} >= {"galarun.yaml", "plan.json", "code.pkl"}
+    assert [file for file in secret if file.stat().st_mode & 0o077] == []
+    assert (tmp_path / "bucket/remote/final/card.json").stat().st_mode == (folder / "final/card.json").stat().st_mode
     with mock.patch.dict(os.environ), mock.patch("sys.path", [*sys.path]):  # loading activates the run's code
         assert gala.load(folder).predict([0.0] * 4)[0] in (0, 1)

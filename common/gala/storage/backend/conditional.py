@@ -88,7 +88,7 @@ class ConditionalStore(Store):
     def _rename_over(self, path: str, content: bytes | memoryview, confirm: Callable[[], object]) -> bool:
         folder = f"{STAGED}/{hashlib.sha256(path.encode()).hexdigest()[:16]}"  # so that no search for `path` finds it
         staged = f"{folder}/{uuid.uuid4().hex}"
-        self.write(staged, content)
+        self.write(staged, content, goal=path)
         try:
             for other in self.list(folder).keys() - {staged}:
                 self.delete(other)

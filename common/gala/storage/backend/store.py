@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import IO, Any, Final, Literal
 
 from gala.errors import GalaError, describe_installation
-from gala.storage.backend import credentials, errors, libraries, pacing
+from gala.storage.backend import credentials, errors, libraries, pacing, privacy
 from gala.storage.backend.diagnosis import Cause, Diagnosis, SourceError, diagnose, diagnose_source, summarise
 from gala.storage.backend.errors import (
     DeleteDeniedError,
@@ -132,10 +132,10 @@ class Store:
             partial.unlink(missing_ok=True)
         return True
 
-    def write(self, path: str, content: bytes | memoryview) -> None:
-        """Create or replace a file."""
+    def write(self, path: str, content: bytes | memoryview, *, goal: str = "") -> None:
+        """Create or replace a file. `goal` is the path to which it is going to be renamed, if any."""
         timeout = SHORT_TIMEOUT if len(content) <= SMALL_BYTES else LONG_TIMEOUT
-        self._change("write", path, lambda: self._put(path, content, timeout))
+        self._change("write", path, lambda: self._put(path, content, timeout, goal))
 
     def replace(self, path: str, content: bytes) -> None:
         """Write a small file that is known to exist. That can need another permission than writing a new one."""
@@ -148,8 +148,11 @@ class Store:
             from obstore.exceptions import AlreadyExistsError
 
             try:
-                self._client().put(self._key(path), content, mode="create")
-            except AlreadyExistsError:
+                if self.location.scheme == "file" and privacy.is_private(path, content):
+                    privacy.write_private(Path("/", self._key(path)), content, is_new=True)
+                else:
+                    self._client().put(self._key(path), content, mode="create")
+            except AlreadyExistsError, FileExistsError:
                 return False
             return True
 
@@ -182,8 +185,13 @@ class Store:
     def _key(self, path: str) -> str:
         return f"{self.location.path}/{path}".strip("/")
 
-    def _put(self, path: str, content: bytes | memoryview | Iterator[bytes], timeout: timedelta) -> None:
-        self._client(timeout).put(self._key(path), content, chunk_size=PART_BYTES, max_concurrency=2)
+    def _put(
+        self, path: str, content: bytes | memoryview | Iterator[bytes], timeout: timedelta, goal: str = ""
+    ) -> None:
+        if self.location.scheme == "file" and privacy.is_private(goal or path, content):
+            privacy.write_private(Path("/", self._key(path)), content)
+        else:
+            self._client(timeout).put(self._key(path), content, chunk_size=PART_BYTES, max_concurrency=2)
 
     def _client(self, timeout: timedelta = SHORT_TIMEOUT) -> Any:
         with self._lock:
