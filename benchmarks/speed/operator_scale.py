@@ -134,6 +134,8 @@ async def measure(cluster: BareCluster, options: argparse.Namespace, figures: Fi
             figures[f"{what}: writes in {options.seconds:g} s"] = dict(counted) or 0
             figures[f"{what}: polls of learners"] = kubelets.polls - polled
             figures[f"{what}: CPU of the operator, s"] = usage(cluster, before)["the operator"]
+            if kubelets.polls == polled or (steps is not None and not counted):
+                raise SystemExit(f"{what}: the operator has not polled the learners, or has ignored their answers")
 
         for burst in range(1, options.bursts + 1):
             kubelets.steps = lambda: int(time.monotonic() * 1000)
