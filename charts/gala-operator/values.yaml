@@ -62,6 +62,8 @@ storage:
   uri: ""
   # -- Secret with that storage's credentials, which must exist in each run's namespace; empty = the pods' workload identity
   secretName: ""
+  # -- StorageClass of the claims of runs that name none; empty = the cluster's default
+  className: ""
 
 security:
   # -- Give each new run a certificate, for gossip and HTTP; false = leave encryption to a service mesh. spec.gossip.tls overrides it

@@ -13,6 +13,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, Final
 
 from gala import names
@@ -217,8 +218,9 @@ class RunController:
                     self._events.post(run, event)
             return CONFLICT_REQUEUE_SECONDS  # the run still exists if its TTL was raised meanwhile
         is_written = await self._write_status(key, run, version, decided)
-        for reader in (self._pod_events, self._workloads):
-            if (due := await reader.refresh(key, self._cache.pods(key), self._clock())) is not None:
+        read_events = partial(self._pod_events.refresh, children=self._cache.observed(key).children)
+        for refresh in (read_events, self._workloads.refresh):
+            if (due := await refresh(key, self._cache.pods(key), self._clock())) is not None:
                 actions = replace(actions, requeue_at=min(due, actions.requeue_at or due))
         if is_written:
             for event in actions.events:

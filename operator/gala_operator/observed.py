@@ -283,6 +283,8 @@ class ObservedChild:
     storage_class: str | None = None
     is_empty: bool = False
     """For a claim: it has no volume, and no source to fill one from."""
+    event: str | None = None
+    """For such a claim: the reason and message of its latest Event, once that has been read."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

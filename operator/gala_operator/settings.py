@@ -62,6 +62,8 @@ class OperatorSettings:
     """Storage of runs that name none, with a folder for each namespace; empty for none."""
     default_storage_secret: Annotated[str, AfterValidator(_check_name)] = ""
     """Name of the Secret, in each run's namespace, with that storage's credentials; empty for none."""
+    default_storage_class: Annotated[str, AfterValidator(_check_name)] = ""
+    """The StorageClass of the claims of runs that name none; empty for the cluster's default."""
     mutual_tls: bool = True
     """Whether a new run that does not set `spec.gossip.tls` gets a certificate."""
     volcano_scheduler: Annotated[str, AfterValidator(_check_name)] = ""

@@ -33,7 +33,7 @@ class RunScenario:
 
     def __init__(self, **spec: Any) -> None:
         self.settings = OperatorSettings()
-        self.run = run_object(**{"learners": 3, **spec})
+        self.run = dataclasses.replace(run_object(**{"learners": 3, **spec}), created=START)
         self.pods: dict[str, ObservedPod] = {}
         self.children: dict[str, ObservedChild] = {}
         self.progress: dict[int, LearnerProgress] = {}

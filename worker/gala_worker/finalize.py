@@ -108,6 +108,9 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
     of_training = [*related.list_notices(), *known]
     if lost := _count_lost_steps(plan, files):
         card[worker_status.LOST_STEPS] = lost
+    repeated = sum(safe_json.count(read_last_train_record(file), worker_status.REPEATED_STEPS) or 0 for file in files)
+    if "madeSteps" in card:
+        card["madeSteps"] += repeated
     of_training += describe_lost_steps(lost) + _add_hosts(card, dict(zip(plan.ranks, files, strict=True)))
     of_training += (notice for file in files for notice in read_events(read_records(file, "event")))
     if training := mishaps.add_up([*map(read_last_train_record, files)]):

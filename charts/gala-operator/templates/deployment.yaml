@@ -112,6 +112,8 @@ spec:
               value: {{ get $storage "uri" | quote }}
             - name: GALA_OPERATOR_DEFAULT_STORAGE_SECRET
               value: {{ get $storage "secretName" | quote }}
+            - name: GALA_OPERATOR_DEFAULT_STORAGE_CLASS
+              value: {{ get $storage "className" | quote }}
             - name: GALA_OPERATOR_MUTUAL_TLS
               value: {{ get $security "mutualTls" | quote }}
             - name: GALA_OPERATOR_VOLCANO_SCHEDULER

@@ -1,4 +1,4 @@
-"""The kubelet's complaints about pods whose containers it does not create.
+"""The kubelet's complaints about pods whose containers it does not create, and the news of claims without a volume.
 
 For a missing volume, Secret, runtime class or address it retries for ever, and says why only in the pod's Events. These
 are listed on demand, because a watch would deliver those of the whole namespace.
@@ -7,7 +7,7 @@ are listed on demand, because a watch would deliver those of the whole namespace
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Final
@@ -15,7 +15,7 @@ from typing import Final
 from gala.support.safe_json import text
 from gala_operator.kube.client import ApiError, KubeClient
 from gala_operator.kube.parse import MAX_MESSAGE, Key, Raw
-from gala_operator.observed import Observed, ObservedPod
+from gala_operator.observed import Observed, ObservedChild, ObservedPod
 
 log = logging.getLogger(__name__)
 
@@ -48,21 +48,28 @@ class PodEvents:
         self._last_request: datetime | None = None
 
     def add_warnings(self, key: Key, observed: Observed) -> Observed:
-        """Return `observed` with the `warning` of its pods."""
+        """Return `observed` with the `warning` of its pods, and the `event` of its claims."""
         if (run := self._runs.get(key)) is None:
             return observed
         pods = (
             replace(pod, warning=run.pods[pod.uid].warning) if pod.uid in run.pods else pod for pod in observed.pods
         )
-        return replace(observed, pods=tuple(pods))
+        children = (
+            replace(it, event=run.pods[it.uid].warning) if it.uid in run.pods else it for it in observed.children
+        )
+        return replace(observed, pods=tuple(pods), children=tuple(children))
 
     def forget(self, key: Key) -> None:
         """Drop what is known about a run."""
         self._runs.pop(key, None)
 
-    async def refresh(self, key: Key, pods: Iterable[ObservedPod], now: datetime) -> datetime | None:
-        """Read one pod's Events if that is due. Return the time for the run's next reconcile; None if it needs none."""
-        preparing = {pod.uid: pod.scheduled or pod.created for pod in pods if pod.is_preparing}
+    async def refresh(
+        self, key: Key, pods: Collection[ObservedPod], now: datetime, children: Iterable[ObservedChild] = ()
+    ) -> datetime | None:
+        """Read one object's Events if that is due. Return the time for the run's next reconcile, if it needs one."""
+        unplaced = {pod.name for pod in pods if pod.is_live and pod.node is None and not pod.gates}
+        claims = {each.uid: each.created or now for each in children if each.is_empty and each.name in unplaced}
+        preparing = {pod.uid: pod.scheduled or pod.created for pod in pods if pod.is_preparing} | claims
         if not preparing:
             self.forget(key)
             return None
@@ -75,7 +82,7 @@ class PodEvents:
             return now + INTERVAL
         self._last_request, reading.time, run.due = now, now, now + INTERVAL
         try:
-            warning = find_warning(await self._cluster.list_events(key[0], uid))
+            warning = find_warning(await self._cluster.list_events(key[0], uid), is_claim=uid in claims)
         except ApiError as error:  # it only explains, and a role from an earlier chart lacks the right
             log.info("cannot read the Events of a pod that is slow to start: %s", error)
             return run.due
@@ -83,8 +90,8 @@ class PodEvents:
         return now if is_changed else run.due
 
 
-def find_warning(events: Iterable[Raw]) -> str | None:
-    """Return the reason and message of a pod's latest Event, if that is a warning.
+def find_warning(events: Iterable[Raw], *, is_claim: bool = False) -> str | None:
+    """Return the reason and message of a pod's latest Event, if that is a warning; of a claim's in any case.
 
     The scheduler's are over by now, and a kill or a back-off only follows from an earlier Event.
     """
@@ -96,4 +103,5 @@ def find_warning(events: Iterable[Raw]) -> str | None:
     ignored = ("FailedScheduling", "Scheduled", "Killing", "BackOff")
     of_node = (event for event in events if event.get("reason") not in ignored)
     last = max(of_node, key=order, default={})
-    return f"{text(last, 'reason')}: {text(last, 'message')}"[:MAX_MESSAGE] if last.get("type") == "Warning" else None
+    counts = last.get("type") == "Warning" or (is_claim and last)
+    return f"{text(last, 'reason')}: {text(last, 'message')}"[:MAX_MESSAGE] if counts else None

@@ -16,6 +16,7 @@ from gala.spec.checks.former_defaults import has_present_defaults, list_unset_fi
 from gala.support.safe_json import at
 from gala_operator.actions import Manifest
 from gala_operator.kinds import UNHEALTHY_POLICY
+from gala_operator.manifests.defaults import choose_storage_class
 from gala_operator.manifests.metadata import (
     MANAGED_BY,
     add_manifest_hash,
@@ -57,7 +58,7 @@ def build_children(
         build_plan_config_map(run, owner, plan),
         build_network_policy(owner, plan, settings),
         build_disruption_budget(owner, num_failed=num_failed, num_pods=num_pods),
-        *build_claims(run, owner, plan),
+        *build_claims(run, owner, plan, settings),
     )
 
 
@@ -212,7 +213,7 @@ def hash_for_claims(run: GalaRun) -> str:
     return hash_immutable_fields(run.model_copy(update={"spec": run.spec.model_copy(update={"storage": None})}))
 
 
-def build_claims(run: GalaRun, owner: RunObject, plan: RunPlan) -> tuple[Manifest, ...]:
+def build_claims(run: GalaRun, owner: RunObject, plan: RunPlan, settings: OperatorSettings) -> tuple[Manifest, ...]:
     """Build a claim for each pod, if `checkpoint.volume.size` is set. With storage, the results pod needs none.
 
     Most of a claim's spec is immutable, so its hash covers only its name and owner: a new size or storage class is not
@@ -225,8 +226,8 @@ def build_claims(run: GalaRun, owner: RunObject, plan: RunPlan) -> tuple[Manifes
         "accessModes": [volume.access_mode or "ReadWriteOnce"],
         "resources": {"requests": {"storage": volume.size}},
     }
-    if volume.storage_class_name is not None:
-        spec["storageClassName"] = volume.storage_class_name
+    if (storage_class := choose_storage_class(volume, settings)) is not None:
+        spec["storageClassName"] = storage_class
     places = [
         (names.learner_name(owner.name, learner.rank), build_pod_labels(owner, learner.role, learner.rank))
         for learner in map(plan.learner, pods.first_ranks(run.spec))

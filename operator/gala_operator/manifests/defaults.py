@@ -10,13 +10,13 @@ from dataclasses import replace
 from typing import Final
 
 from gala import names
-from gala.spec.pod.worker import PodTemplate, WorkerSettings
+from gala.spec.pod.worker import CheckpointVolume, PodTemplate, WorkerSettings
 from gala.support.safe_json import mapping
 from gala_operator.observed import RunObject
 from gala_operator.settings import OperatorSettings
 
 VOLUME_CHOICES: Final = (
-    "name a class that has room in spec.checkpoint.volume.storageClassName, create the run again with object storage"
+    "name a class that works in spec.checkpoint.volume.storageClassName, create the run again with object storage"
     " in spec.storage.uri, or set spec.checkpoint.volume.ephemeral to true if its training may be lost with its pods"
 )
 """The remedies for a run that gets no claims."""
@@ -52,6 +52,11 @@ def resolve_worker(worker: WorkerSettings, owner: RunObject, settings: OperatorS
         "pod_template": own.model_copy(update={"metadata": metadata, "spec": pod}),
     }
     return worker.model_copy(update=fields)
+
+
+def choose_storage_class(volume: CheckpointVolume, settings: OperatorSettings) -> str | None:
+    """Return the class of a run's new claims; None for the cluster's default."""
+    return (settings.default_storage_class or None) if volume.storage_class_name is None else volume.storage_class_name
 
 
 def add_remedy(refusal: str) -> str:

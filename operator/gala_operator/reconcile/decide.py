@@ -116,16 +116,26 @@ def _decide_by_state(run: RunObject, observed: Observed, now: datetime, settings
             return refusal
         if suspends:
             return _decide_suspended(replace(ctx, losses=lost_nodes.assess_losses(run, observed, now)))
+        ctx = _postpone_scale_down(ctx)
         holds_only_copy = partial(copies.holds_only_copy, ctx)
         losses = lost_nodes.assess_losses(run, observed, now, holds_only_copy=holds_only_copy, is_polled=True)
         ctx = replace(ctx, losses=unbound_claims.assess_claims(ctx, lost_claims.assess_claims(ctx, losses)))
-        wanted = manifests.build_children(document, run, ctx.plan, settings, num_failed=ctx.num_failed)
+        wanted = manifests.build_children(ctx.document, run, ctx.plan, settings, num_failed=ctx.num_failed)
     except SpecError as error:
         return invalid_spec.reject_invalid(run, observed, now, error)
     if storage.is_unpinned(ctx):
         # If the status write were lost after children had been made, the run would seem to have started without it.
         return Actions(status=status.build_pinning_status(ctx).to_json(), requeue_at=now)
     return _decide_active(ctx, children.diff_children(wanted, run, observed))
+
+
+def _postpone_scale_down(ctx: ReconcileContext) -> ReconcileContext:
+    """Keep a learner with the only copy in the plan, since it would leave by itself otherwise."""
+    if not (kept := copies.count_kept_learners(ctx)):
+        return ctx
+    document = ctx.document.model_copy(update={"spec": ctx.spec.model_copy(update={"learners": kept})})
+    plan = children.compute_plan(ctx.run, document, ctx.observed)
+    return replace(ctx, document=document, plan=plan, postponed_learners=ctx.spec.learners)
 
 
 def _has_reason_for_sac(ctx: ReconcileContext) -> bool:
@@ -183,9 +193,9 @@ def _decide_active(ctx: ReconcileContext, diff: children.ChildrenDiff) -> Action
     return replace(
         planned,
         create_secret=protections.is_secret_due(ctx),
-        apply=_select_children(ctx, diff, planned.create),
+        apply=tuple(filter(release.allows, _select_children(ctx, diff, planned.create))),
         delete=ctx.losses.add_deletions(planned.delete),
-        delete_claims=ctx.losses.delete_claims,
+        delete_claims=tuple(dict.fromkeys((*ctx.losses.delete_claims, *release.delete_claims))),
         annotate=(
             *_plan_epoch_annotations(ctx),
             *eviction.plan_marks(ctx, ranks, after.results.host),

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from api_objects import START, FakeCluster, pod_raw
 from gala_operator.kube.client import ApiError
-from gala_operator.kube.parse import parse_pod
+from gala_operator.kube.parse import parse_child, parse_pod
 from gala_operator.kube.pod_events import PodEvents, find_warning
 from gala_operator.observed import Observed
 
@@ -48,3 +48,16 @@ def test_pods_are_read_in_turn_and_seldom_and_a_refusal_is_no_error():
     assert [pod.warning for pod in reader.add_warnings(KEY, Observed(pods=PODS)).pods] == [None, "FailedMount: why"]
     assert refresh(reader, 50, pods=()) is None
     assert reader.add_warnings(KEY, Observed(pods=PODS)).pods == PODS
+
+
+def test_the_latest_event_of_a_claim_is_read_while_its_pod_has_no_node():
+    cluster, pods = FakeCluster(), (replace(PODS[0], waiting_reason=None, scheduled=None, node=None),)
+    about = {"kind": "Event", "metadata": {"name": "e", "namespace": "lab"}, "involvedObject": {"uid": "claim"}}
+    cluster.put(event(0, "Normal", "ExternalProvisioning") | about)
+    claim = replace(
+        parse_child("PersistentVolumeClaim", {"metadata": {"name": pods[0].name, "uid": "claim"}}), created=START
+    )
+    reader = PodEvents(cluster)
+    asyncio.run(reader.refresh(KEY, pods, START + timedelta(seconds=10), [claim]))
+    assert reader.add_warnings(KEY, Observed(children=(claim,))).children[0].event == "ExternalProvisioning: why"
+    assert asyncio.run(reader.refresh(KEY, pods, START, [replace(claim, is_empty=False)])) is None

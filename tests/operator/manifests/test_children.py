@@ -122,7 +122,7 @@ ROLES = {
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
 def test_pods_and_claims_carry_the_role_that_the_plan_gives_their_rank(algorithm: str) -> None:
     run = run_with(algorithm=algorithm, learners=3, **WITH_CLAIMS)
-    by_name = {claim["metadata"]["name"]: claim for claim in build_claims(run, OWNER, plan_of(run))}
+    by_name = {claim["metadata"]["name"]: claim for claim in build_claims(run, OWNER, plan_of(run), SETTINGS)}
     for made in (pods_of(run), by_name):
         labels = [made[f"pong-{rank}"]["metadata"]["labels"] for rank in range(3)]
         assert [each[names.LABEL_ROLE] for each in labels] == ROLES[algorithm]
@@ -361,7 +361,7 @@ def test_permanently_failed_learners_raise_max_unavailable() -> None:
 
 def claims_of(owner: RunObject = OWNER, **spec: Any) -> tuple[Manifest, ...]:
     run = run_with(**spec)
-    return build_claims(run, owner, plan_of(run))
+    return build_claims(run, owner, plan_of(run), SETTINGS)
 
 
 @pytest.mark.parametrize("checkpoint", [{}, {"volume": {"claimName": "shared"}}], ids=str)

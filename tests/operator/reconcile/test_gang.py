@@ -206,3 +206,17 @@ def test_runs_that_begin_in_a_deadlock_all_get_their_turn(scene, count, learners
         if not runs:
             break
     assert (runs, releases > 0) == ([], True)
+
+
+@pytest.mark.parametrize("steps", [0, 300])
+def test_a_run_gives_up_its_claims_with_its_pods_unless_it_has_trained(scene, steps):
+    run = hold(scene(algorithm="PPO"), 0, 2)
+    run.answer(0, state="waiting", global_steps=steps)
+    del run.children["PersistentVolumeClaim/pong-1"]
+    step(run, 1)
+    step(run, 600)
+    del run.children["PersistentVolumeClaim/pong-1"]  # the quota has refused it
+    actions = step(run, 1)
+    assert deleted(actions) == ["pong-0", "pong-2"]
+    assert sorted(each.name for each in actions.delete_claims) == ["pong-0", "pong-2"] * (not steps)
+    assert not [each for each in actions.apply if each["kind"] == "PersistentVolumeClaim"]

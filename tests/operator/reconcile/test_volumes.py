@@ -110,13 +110,107 @@ def test_a_cluster_without_a_default_class_is_reported_with_the_choices(scene):
     ("claim", "is_replaced"),
     [({}, True), ({"storageClassName": "typo"}, True), ({"volumeName": "a"}, False), ({"dataSource": {"a": 1}}, False)],
 )
-def test_only_empty_claims_make_way_for_another_choice(scene, volume, claim, is_replaced):
-    run = scene(learners=2)
-    run.step()
+def test_after_a_training_only_empty_claims_make_way_for_another_choice(scene, volume, claim, is_replaced):
+    run = scene(learners=2).start()
     observe_claims(run, **claim)
     run.edit(checkpoint={"volume": volume})
     actions = run.step()
     assert [each.name for each in actions.delete_claims] == deleted(actions) == ["pong-0", "pong-1"] * is_replaced
+
+
+def change_claim(run, **fields):
+    key = "PersistentVolumeClaim/pong-0"
+    run.children[key] = replace(run.children[key], **fields)
+
+
+@pytest.mark.parametrize("volume", [{"storageClassName": "fast"}, {"ephemeral": True}])
+@pytest.mark.parametrize(
+    "doubt",
+    [
+        None,
+        lambda run: change_claim(run, created=run.at(-60)),
+        lambda run: run.pod(0, phase="Running", ready=True),
+        lambda run: change_claim(run, run_uid="a"),
+    ],
+    ids=["none", "a claim of an earlier run", "a learner that has not been asked", "a restored run"],
+)
+def test_before_a_training_bound_claims_make_way_too_unless_they_may_hold_one(scene, volume, doubt):
+    run = scene(learners=2)
+    run.step()
+    observe_claims(run, volumeName="a", storageClassName="standard")
+    run.edit(checkpoint={"volume": volume})
+    if doubt:
+        doubt(run)
+    actions = run.step()
+    assert [each.name for each in actions.delete_claims] == ["pong-0", "pong-1"] * (not doubt)
+    assert doubt or deleted(actions) == ["pong-0", "pong-1"]
+
+
+@pytest.mark.parametrize(
+    ("node", "problem", "is_named"),
+    [
+        ("a", None, True),  # the class has no driver
+        (None, "0/1 nodes are available: pod has unbound immediate PersistentVolumeClaims. not found", True),
+        (None, "0/1 nodes are available: 1 Insufficient nvidia.com/gpu.", False),
+    ],
+)
+def test_a_claim_without_a_volume_is_named_within_a_minute_if_its_pod_waits_for_it(scene, node, problem, is_named):
+    run, key = scene(learners=2), "PersistentVolumeClaim/pong-0"
+    run.step()
+    observe_claims(run, storageClassName="nodriver")
+    del run.pods["pong-1"]
+    run.children[key] = replace(run.children[key], node=node, event="ExternalProvisioning: Waiting for a volume")
+    run.pod(0, scheduling_problem=problem)
+    due = run.step(after=39).requeue_at
+    assert run.condition("PodsReady")["reason"] != "NoVolume"
+    run.step(after=1)
+    assert (run.condition("PodsReady")["reason"] == "NoVolume") == is_named
+    if is_named:
+        assert due == run.at(40)
+        parts = "the claim pong-0 of class nodriver has no volume", "ExternalProvisioning", *CHOICES
+        assert all(part in run.status["message"] for part in parts)
+
+
+def test_a_volume_that_cannot_be_attached_is_named_with_the_choices(scene):
+    run = scene(learners=2)
+    run.step()
+    observe_claims(run, volumeName="a", storageClassName="standard-rwo")
+    run.pod(
+        0, node="g4", waiting_reason="ContainerCreating", warning="FailedAttachVolume: pd-balanced is not supported"
+    )
+    run.step(after=20)
+    parts = "the claim pong-0 of class standard-rwo cannot be attached to g4", "pd-balanced", *CHOICES
+    assert all(part in run.status["message"] for part in parts)
+
+
+@pytest.mark.parametrize(("volume", "expected"), [({}, "fast"), ({"storageClassName": "own"}, "own")])
+def test_the_chart_names_the_class_unless_the_run_does(scene, volume, expected):
+    run = scene(checkpoint={"volume": volume})
+    run.settings = replace(run.settings, default_storage_class="fast")
+    assert {claim["storageClassName"] for claim in list_claims(run.step()).values()} == {expected}
+
+
+def test_a_scale_down_waits_until_a_remaining_learner_has_the_training(scene):
+    run = scene(learners=3).start()
+    run.pod(0, uid="successor", phase="Pending", ready=False)
+    run.edit(learners=1)
+    assert deleted(run.step(after=20)) == ["pong-2"]
+    del run.pods["pong-2"]
+    epoch = run.status["epoch"]
+    assert "scaled to 1 once a remaining learner has its newest training, of which pong-1" in run.status["message"]
+    run.pod(0, phase="Running", ready=True)
+    run.answer(0, global_steps=100)
+    assert (deleted(run.step(after=20)), run.status["epoch"]) == ([], epoch), "it has only its old checkpoint"
+    run.answer(0, global_steps=300)
+    assert (deleted(run.step(after=20)), run.status["epoch"]) == (["pong-1"], epoch + 1)
+    assert "scaled to" not in run.status["message"]
+
+
+def test_a_scale_down_does_not_wait_with_storage(scene):
+    run = scene(learners=2, storage={"uri": "s3://runs"}).start()
+    run.pod(0, uid="successor", phase="Pending", ready=False)
+    run.edit(learners=1)
+    assert deleted(run.step(after=20)) == ["pong-1"]
 
 
 @pytest.mark.parametrize(

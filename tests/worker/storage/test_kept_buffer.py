@@ -232,7 +232,7 @@ def test_steps_that_a_kill_has_turned_back_count_as_lost_once_and_reach_the_card
     ] * 2
     shutil.copy(lone.folder / "plan.json", lone.folder / "led")
     card = finalize(lone.folder / "led")
-    assert card["lostSteps"] == total
+    assert (card["lostSteps"], card["madeSteps"]) == (total, card["globalSteps"] + total)
     assert f"lost {total} steps in all" in card["notices"][card["noticeKinds"].index("StepsLost")]
 
 

@@ -47,6 +47,8 @@ class ReconcileContext:
     """The cause of `plan.ends_at`."""
     refused_suspension: str = ""
     """The reason why the run goes on although its spec suspends it."""
+    postponed_learners: int = 0
+    """The spec's own number, while `document` keeps more for the only copy of the training."""
 
     @property
     def spec(self) -> RunSpec:

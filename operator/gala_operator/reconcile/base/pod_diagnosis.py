@@ -35,6 +35,7 @@ SIDECAR_FAILED: Final = "SidecarFailed"
 NODE_LOST: Final = "NodeLost"
 VOLUME_LOST: Final = "VolumeLost"
 NO_STORAGE_CLASS: Final = "NoStorageClass"
+NO_VOLUME: Final = "NoVolume"
 FINALIZER: Final = "HeldByFinalizer"
 OVERDUE: Final = timedelta(seconds=60)
 """Time after its grace period at which a terminating pod's node counts as lost."""
@@ -55,6 +56,7 @@ WARNING_REASONS: Final = frozenset(
         NODE_LOST,
         VOLUME_LOST,
         NO_STORAGE_CLASS,
+        NO_VOLUME,
         FINALIZER,
         *PREPARING,
     }

@@ -6,7 +6,8 @@ these pods are admitted together (see `queueing`). `status.gang` has the state:
 
 1. `incompleteTime`: the run holds pods and cannot get the rest. Each pod that it gains restarts the timeout, so it
    keeps its pods while others release theirs, or while an autoscaler adds nodes.
-2. `retryTime`: it deletes its pods and creates none. This is recorded before the first deletion, and removed before the
+2. `retryTime`: it deletes its pods, with their claims if it has never trained, and creates none.
+   This is recorded before the first deletion, and removed before the
    first creation, so that a lost status write cannot make it delete the new pods.
 """
 
@@ -21,13 +22,15 @@ from typing import Final
 from gala.crd.status_schema import MAX_CAUSE, GangStatus
 from gala.spec.run import DEFAULT_GANG_TIMEOUT_SECONDS, DEFAULT_QUOTA_TIMEOUT_SECONDS
 from gala_operator import times
-from gala_operator.actions import DeletePod, plan_deletions
+from gala_operator.actions import DeleteClaim, DeletePod, Manifest, plan_deletions
+from gala_operator.kinds import CLAIM
 from gala_operator.observed import ObservedPod
 from gala_operator.reconcile.base import conditions, pod_diagnosis
 from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.base.failure_policy import MAX_COUNT, STATUS_WRITE_DELAY
 from gala_operator.reconcile.base.pod_diagnosis import PodProblem
-from gala_operator.reconcile.learners import queueing
+from gala_operator.reconcile.children.children import select_claims
+from gala_operator.reconcile.learners import copies, queueing
 from gala_operator.reconcile.learners.learners import BACKING_OFF, FAILED, LearnerAssessment
 
 REFUSAL_RETRY: Final = timedelta(seconds=3)
@@ -43,9 +46,14 @@ class GangDecision:
     status: GangStatus | None = None
     """The next `status.gang`."""
     delete: tuple[DeletePod, ...] = ()
+    delete_claims: tuple[DeleteClaim, ...] = ()
     problem: PodProblem | None = None
     """Set while no pod may be created."""
     requeue_at: datetime | None = None
+
+    def allows(self, child: Manifest) -> bool:
+        """Return whether a child may be applied. A claim is made only with its pod."""
+        return self.problem is None or child["kind"] != CLAIM
 
     def hold_back(self, learners: Sequence[LearnerAssessment]) -> list[LearnerAssessment]:
         """Return the assessments without creations, and with the reason, while the pods are released."""
@@ -111,9 +119,23 @@ def _continue_release(
     left = [pod for pod in ctx.pods.values() if (pod.deleting or not pod.has_exited) and pod.name not in waiting]
     if left or ctx.now < retry_at:
         status = before | GangStatus(retry_time=retry_at)
-        return GangDecision(status=status, delete=plan_deletions(left), problem=problem, requeue_at=retry_at)
+        claims = select_claims(ctx.run, ctx.observed) if _has_never_met(ctx) else ()
+        given_up = tuple(DeleteClaim(name=claim.name, uid=claim.uid) for claim in claims)
+        delete = plan_deletions(left)
+        return GangDecision(status=status, delete=delete, delete_claims=given_up, problem=problem, requeue_at=retry_at)
     status = GangStatus(releases=before.releases)
     return GangDecision(status=status, problem=problem, requeue_at=ctx.now + STATUS_WRITE_DELAY)
+
+
+def _has_never_met(ctx: ReconcileContext) -> bool:
+    """Return whether the claims hold nothing. The status could have missed a training while no operator ran.
+
+    So a learner must have started without steps, or an essential one must lack a volume.
+    """
+    used = {claim.name for claim in select_claims(ctx.run, ctx.observed) if not claim.is_empty}
+    lacks_volume = any(ctx.pod_name(rank) not in used for rank in ctx.plan.essential_ranks)
+    has_started = any(each.state != "starting" for each in ctx.observed.progress.values())
+    return (lacks_volume or has_started) and copies.are_claims_blank(ctx)
 
 
 def _can_train(ctx: ReconcileContext, ranks: Collection[int]) -> bool:

@@ -1,4 +1,4 @@
-"""Claims that have never got a volume, and so hold nothing.
+"""Claims that hold nothing: they have never got a volume, or their run has never trained.
 
 The operator reads no StorageClasses. The API server writes the default one into each new claim, so a claim without a
 class shows that there is none.
@@ -6,28 +6,60 @@ class shows that there is none.
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
+from datetime import timedelta
+from typing import Final
 
 from gala_operator.actions import DeleteClaim, plan_deletions
-from gala_operator.manifests.defaults import VOLUME_CHOICES
+from gala_operator.manifests.defaults import VOLUME_CHOICES, choose_storage_class
+from gala_operator.observed import ObservedChild, ObservedPod
 from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.base.lost_nodes import NodeLosses
-from gala_operator.reconcile.base.pod_diagnosis import NO_STORAGE_CLASS, PodProblem
+from gala_operator.reconcile.base.pod_diagnosis import NO_STORAGE_CLASS, NO_VOLUME, PodProblem
 from gala_operator.reconcile.children.children import select_claims
+from gala_operator.reconcile.learners import copies
+
+PATIENCE: Final = timedelta(seconds=40)
+"""The age at which a claim is reported if its pod waits for its volume. A cloud's disk takes some seconds."""
+_OF_CLAIMS: Final = re.compile(r"unbound .*PersistentVolumeClaims|binding volumes|available persistent volumes")
+"""Matches the scheduler's messages about a claim without a volume."""
 
 
 def assess_claims(ctx: ReconcileContext, losses: NodeLosses) -> NodeLosses:
-    """Report the claims without a class, and delete with their pods those that the spec no longer asks for."""
-    volume, problems = ctx.spec.checkpoint.volume, dict(losses.problems)
-    delete, delete_claims = list(losses.delete), list(losses.delete_claims)
+    """Report the claims that keep their pods waiting, and delete with these pods those that are no longer asked for."""
+    volume, problems, due = ctx.spec.checkpoint.volume, dict(losses.problems), list(losses.due)
+    delete, delete_claims, are_blank = list(losses.delete), list(losses.delete_claims), copies.are_claims_blank(ctx)
     for claim in select_claims(ctx.run, ctx.observed):
-        pod = ctx.pods.get(claim.name)
-        if not claim.is_empty or claim.owner_uid != ctx.run.uid or (pod is not None and pod.node is not None):
+        if claim.owner_uid != ctx.run.uid:
             continue
-        if volume is None or volume.claim_name or volume.storage_class_name not in (None, claim.storage_class):
+        pod, asked = ctx.pods.get(claim.name), volume and choose_storage_class(volume, ctx.settings)
+        is_unbound = claim.is_empty and (pod is None or pod.node is None)
+        if (is_unbound or are_blank) and (
+            volume is None or volume.claim_name or asked not in (None, claim.storage_class)
+        ):
             delete_claims.append(DeleteClaim(name=claim.name, uid=claim.uid))
             delete += plan_deletions([pod])
-        elif claim.storage_class is None:
+        elif is_unbound and claim.storage_class is None:
             message = f"the claim {claim.name} has no volume: there is no default StorageClass; {VOLUME_CHOICES}"
             problems[claim.name] = PodProblem(reason=NO_STORAGE_CLASS, message=message)
-    return replace(losses, problems=problems, delete=tuple(delete), delete_claims=tuple(delete_claims))
+        elif pod is None or pod.deleting:
+            continue
+        elif is_unbound and (claim.node is not None or _OF_CLAIMS.search(pod.scheduling_problem or "")):
+            if ctx.now < (at := (claim.created or pod.created) + PATIENCE):
+                due.append(at)
+            else:
+                problems[claim.name] = _describe(claim, "has no volume", claim.event or pod.scheduling_problem)
+        elif _cannot_attach(pod) and not ctx.has_trained:  # later, its disk is usually still on an earlier node
+            problems[claim.name] = _describe(claim, f"cannot be attached to {pod.node}", pod.warning)
+    return replace(losses, problems=problems, delete=tuple(delete), delete_claims=tuple(delete_claims), due=tuple(due))
+
+
+def _cannot_attach(pod: ObservedPod) -> bool:
+    return pod.is_preparing and (pod.warning or "").startswith("FailedAttachVolume")
+
+
+def _describe(claim: ObservedChild, what: str, event: str | None) -> PodProblem:
+    said = f" ({event})" if event else ""
+    message = f"the claim {claim.name} of class {claim.storage_class} {what}; {VOLUME_CHOICES}{said}"
+    return PodProblem(reason=NO_VOLUME, message=message)

@@ -97,6 +97,11 @@ def build_active_status(
     _set_suspended(table, before, ctx.refused_suspension)
     if ctx.refused_suspension and outcome is None:
         message = f"{ctx.refused_suspension}; {message}"
+    if ctx.postponed_learners and outcome is None:
+        message = (
+            f"The run is scaled to {ctx.postponed_learners} once a remaining learner has its newest training, of which"
+            f" {ctx.learner_name(ctx.spec.learners - 1)} has a copy; {message}"
+        )
     devices = {learner.rank: _find_device(ctx, learner) for learner in learners}
     _set_gpus_in_use(table, ctx, learners, devices)
     if starvation := describe_gpu_starvation(ctx.spec, ctx.settings.resource_defaults):
