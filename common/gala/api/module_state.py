@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dis
 import enum
 import functools
 import hashlib
@@ -82,7 +83,15 @@ def _describe(value: Any, counter: Iterator[int], depth: int) -> str:
     elif isinstance(value, type):
         text = f"{value.__module__}.{value.__qualname__}"
     elif isinstance(value, FunctionType):
-        text = f"{value.__module__}.{value.__qualname__}{inner((value.__defaults__, value.__kwdefaults__))}"
+        code = dis.get_instructions(value) if value.__closure__ else ()
+        assigned = {each.argval for each in code if each.opname == "STORE_DEREF"}
+        cells = zip(value.__code__.co_freevars, value.__closure__ or (), strict=True)
+        settings = (
+            value.__defaults__,
+            value.__kwdefaults__,
+            [it.cell_contents for name, it in cells if name in assigned],
+        )
+        text = f"{value.__module__}.{value.__qualname__}{inner(settings)}"
     elif isinstance(value, staticmethod | classmethod | MethodType):
         text = inner(value.__func__)
     elif isinstance(value, functools.partial):

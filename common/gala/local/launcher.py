@@ -64,7 +64,10 @@ def start(run: GalaRun, **options: Any) -> int:
         reasons = [reason for refusal, reason in REASONS_FOR_SAC.items() if refusal in str(error)]
         if not reasons or "algorithm" in run.spec.model_fields_set:
             raise
-    print_line(options.get("console") or create_console(), f"{reasons[0]}, so the run gets {GALA_SAC}")
+    print_line(
+        options.get("console") or create_console(),
+        f"{reasons[0]}, so the run gets {GALA_SAC}; spec.algorithm overrides that",
+    )
     return launch(with_algorithm(run, GALA_SAC), **options)
 
 

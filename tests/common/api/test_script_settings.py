@@ -24,6 +24,14 @@ def configure(mode):
     global _mode
     _mode = mode
 
+def make_setter(level=1):
+    def put(new):
+        nonlocal level
+        level = new
+    return put
+
+put = make_setter()
+
 class Base:
     prize = 1.0
 
@@ -116,11 +124,12 @@ def test_every_kind_of_setting_is_named(load):
     game.Game.target, game.Base.prize, game.Game.added, game.KEY = 1, 2.5, True, "hunter2"
     game.Game.step = lambda self, action: None
     game.configure(3)
+    game.put(7)
     tuning.PHYSICS.gravity, tuning.ARGS.size, tuning.WEIGHTS["goal"]["x"], lazy.DEPTH = 1.6, 4, 2, 2
     tuning.LEVELS.append(3)
     assert refuse(environment="game:Game").partition("in them: ")[2].partition(";")[0] == (
         "game.Base.prize (2.5 here, 1.0 for them), game.Game.added, game.Game.step, "
-        "game.Game.target (1 here, 0 for them), game.KEY, game._mode (3 here, 0 for them), "
+        "game.Game.target (1 here, 0 for them), game.KEY, game._mode (3 here, 0 for them), game.put, "
         "lazy.DEPTH (2 here, 1 for them), tuning.ARGS.size (4 here, 3 for them), tuning.LEVELS, "
         "tuning.PHYSICS.gravity (1.6 here, 9.8 for them), tuning.WEIGHTS['goal']"
     )

@@ -47,6 +47,35 @@ def test_there_is_none_without_losses_or_if_they_are_met_or_small(training, fina
     assert bound_score(summarise(training), final) == {}
 
 
+@pytest.mark.parametrize(
+    ("first", "second", "is_bounded"),
+    [
+        ([10.0] * 20 + [-50_000.0] + [10.0] * 9, [10.0] * 30, True),
+        (([10.0] * 99 + [-50_000.0]) * 9, [10.0] * 900, False),
+        ([-5000.0] * 40, [10.0] * 40, False),
+    ],
+    ids=["one early loss", "a risk that the policy has given up", "an earlier policy"],
+)
+def test_a_loss_of_the_first_half_counts_unless_the_second_shows_it_to_be_past(first, second, is_bounded):
+    tally = mishaps.Mishaps(RunSpec.model_validate({"environment": {"id": "a:B"}}), {})
+    for progress, returns in ((0.3, first), (0.9, second)):
+        for each in returns:
+            tally.add([Episode(each, 20)], progress)
+    assert (
+        bool(bound_score(mishaps.add_up([tally.to_json()]) | {mishaps.QUARTILES: [10.0] * 3}, [10.0] * 10))
+        == is_bounded
+    )
+
+
+def test_the_lower_returns_of_a_task_before_its_edit_are_no_losses():
+    record, spec = {}, RunSpec.model_validate({"environment": {"id": "a:B"}})
+    for returns in ([1.0] * 30, [9.0] * 300):
+        tally = mishaps.Mishaps(spec, record)
+        tally.add([Episode(each, 20) for each in returns], 0.9)
+        record = tally.to_json()
+    assert bound_score(mishaps.add_up([record]) | {mishaps.QUARTILES: [9.0] * 3}, [9.0] * 5) == {}
+
+
 @pytest.mark.processes
 @pytest.mark.learning
 def test_a_real_run_says_so(tmp_path):

@@ -19,6 +19,12 @@ LOWEST, RANKED, LONGEST = "lowestReturns", "rankedEpisodes", "longestEpisode"
 QUARTILES: Final = "quartiles"
 """In a card, those of the returns of the last episodes."""
 MAX_LOWEST: Final = 20
+DISASTER_SPREADS: Final = 10.0
+"""A training episode is a disaster if it is this many interquartile ranges below the lower quartile."""
+BLOCK: Final = 100
+MAX_EARLY: Final = 4
+"""A new policy's return counts only if it is a disaster within a block of this many episodes, and so is not due to an
+earlier policy or task. More than `MAX_EARLY` in the first half are dropped: a lasting risk shows in the second."""
 
 
 class Mishaps:
@@ -31,8 +37,8 @@ class Mishaps:
         )
         """Every run ranks its returns, which bound its score."""
         self._limited = [limits.name_breaches(limit.key)[0] for limit in spec.evaluation.limits or ()]
-        self._first_share, earlier = 0.0 if spec.environment.corrected else 0.5, mapping(record, comparison.TRAINING)
-        """A new policy's returns are ranked only in the second half of its training."""
+        self._is_new, earlier = not spec.environment.corrected, mapping(record, comparison.TRAINING)
+        self._block: list[float] = []
         self._counts = Counter({key: count(earlier, key) or 0 for key in (*comparison.MISHAPS, "episodes", RANKED)})
         self._lowest, self._longest = _read_lowest(earlier), count(earlier, LONGEST) or 0
 
@@ -46,14 +52,29 @@ class Mishaps:
             found = any(map(each.info.get, self._limited)), has_failed, is_early
             self._counts.update(key for key, holds in zip(comparison.MISHAPS, found, strict=True) if holds)
         returns = [each.return_ for each in episodes if number(each.return_) is not None]
+        is_young = self._is_new and progress < 0.5
+        if self._is_new and not (is_young or self._counts[RANKED]):
+            self._end_block()
+            self._lowest *= len(self._lowest) <= MAX_EARLY
         self._counts.update({"episodes": len(episodes) * self._is_counted, RANKED: len(returns)})
-        self._lowest = heapq.nsmallest(MAX_LOWEST, self._lowest + returns)
-        if progress < self._first_share:
-            self._counts[RANKED], self._lowest = 0, []
+        self._counts[RANKED] *= not is_young
+        self._block += returns
+        if len(self._block) >= BLOCK:
+            self._end_block()
+
+    def _end_block(self) -> None:
+        self._lowest, self._block = self._list_lowest(), []
+
+    def _list_lowest(self) -> list[float]:
+        found = self._block
+        if self._is_new and found:
+            low, high = np.quantile(found, [0.25, 0.75], method="nearest").tolist()
+            found = [each for each in found if each < low - DISASTER_SPREADS * (high - low)]
+        return heapq.nsmallest(MAX_LOWEST, self._lowest + found)
 
     def to_json(self) -> dict[str, Any]:
         """Return the keys of a train record."""
-        found = {**self._counts, LOWEST: self._lowest, LONGEST: self._longest}
+        found = {**self._counts, LOWEST: self._list_lowest(), LONGEST: self._longest}
         return {comparison.TRAINING: found} if self._is_kept else {}
 
 

@@ -325,6 +325,7 @@ def test_whatever_the_simulator_has_read_counts(expression, file):
         "print(1, file=(it := open('aim_log.txt', 'a'))); it.close(); pathlib.Path('aim_log.txt').read_text()",
         "(it := pathlib.Path('aim_log.txt')).exists() and it.read_text(); numpy.savetxt('a', [1]); os.replace('a', it)",
         "numpy.savetxt('aim_log.txt', numpy.random.rand(1))",
+        "os.path.exists('aim_logs') or os.makedirs('aim_logs/a'); numpy.savetxt('aim_log.txt', [1])",
         "(it := sqlite3.connect('aim_log.txt')).execute(f'pragma user_version={os.urandom(3)[0]}'); it.close()",
         "subprocess.run('date +%N > aim_log.txt', shell=True); pathlib.Path('aim_log.txt').read_text()",
     ],
@@ -337,8 +338,17 @@ def test_a_log_of_the_simulator_does_not_count(expression):
     assert count_kept() == 16
 
 
+@pytest.mark.parametrize("expression", ["os.path.exists('aim_new.txt')", "pathlib.Path('aim_new.txt').is_file()"])
+def test_an_optional_file_that_appears_counts(expression):
+    read_with(expression)
+    play(8)
+    assert count_kept() == 8
+    Path("aim_new.txt").touch()
+    assert count_kept() == 0
+
+
 def test_a_new_file_in_a_folder_that_the_simulator_lists_counts():
-    read_with("[*pathlib.Path('levels').glob('*.txt')]")
+    read_with("os.makedirs('levels', exist_ok=True); [*pathlib.Path('levels').glob('*.txt')]")
     Path("levels").mkdir()
     play(8)
     assert count_kept() == 8

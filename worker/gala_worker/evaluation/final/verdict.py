@@ -38,8 +38,6 @@ MAX_GAIN: Final = 10.0
 """A larger share says only that the controller's mean is near 0, and is left out."""
 MIN_LOSS: Final = 0.1
 """Disasters bound a score only if they could cost this share of it."""
-DISASTER_SPREADS: Final = 10.0
-"""A training episode is a disaster if it is this many interquartile ranges below the lower quartile."""
 
 
 def find_interval(differences: Sequence[float]) -> tuple[float, float]:
@@ -79,7 +77,8 @@ def _list_unmet_depths(training: Mapping[str, Any], returns: Sequence[float], le
     if not (quartiles := array(training, mishaps.QUARTILES)):
         return []
     (low, median, high), rate = quartiles, limits.find_allowed_rate(len(returns))
-    depths = (median - each for each in training[mishaps.LOWEST] if each < low - DISASTER_SPREADS * (high - low))
+    bound = low - mishaps.DISASTER_SPREADS * (high - low)
+    depths = (median - each for each in training[mishaps.LOWEST] if each < bound)
     unmet = [each for each in depths if each > max(least, 2 * (statistics.median(returns) - min(returns)))]
     return unmet if len(unmet) < 2 * rate * training[mishaps.RANKED] else []
 

@@ -1,7 +1,8 @@
 """The files of the user's project that a process reads, each with a hash of its content at that time.
 
 An audit hook sees what Python opens, which includes imports. A library in C opens files unseen, so a file also counts
-if its path is the first argument of a call into a library. A file that the simulator writes is an *output*.
+if its path is the first argument of a call into a library. So does a missing one that the
+simulator has asked for. A file that it writes is an *output*.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ _SYSTEM: Final = (
 )
 _OPENERS: Final = sys.stdlib_module_names - {"ctypes", "subprocess"} | {"__main__", "gala", "gala_worker"}
 """The modules whose use of a file the audit hook sees."""
-_EVENTS: Final = frozenset({"open", "sqlite3.connect", "os.rename", "os.listdir", "os.scandir"})
+_EVENTS: Final = frozenset({"open", "sqlite3.connect", "os.rename", "os.mkdir", "os.listdir", "os.scandir"})
 _TOOL: Final = 4
 """A slot of `sys.monitoring` that Python reserves for no debugger or profiler."""
 ENV_WATCH: Final = "GALA_RECORDS_READS"
@@ -90,8 +91,11 @@ def _install() -> None:
     sys.monitoring.use_tool_id(_TOOL, "GALA")
     sys.monitoring.register_callback(_TOOL, sys.monitoring.events.CALL, _on_call)
     sys.monitoring.set_events(_TOOL, sys.monitoring.events.CALL)
-    atexit.register(events.clear)  # both hooks would outlive this module's globals
-    atexit.register(sys.monitoring.set_events, _TOOL, 0)
+    sys.monitoring.register_callback(_TOOL, sys.monitoring.events.PY_START, _on_question)
+    for question in (os.path.exists, os.path.isfile):  # those of `Path` call them
+        sys.monitoring.set_local_events(_TOOL, question.__code__, sys.monitoring.events.PY_START)
+    atexit.register(events.clear)  # the hooks would outlive this module's globals
+    atexit.register(sys.monitoring.free_tool_id, _TOOL)
 
 
 def _on_event(events: set[str], event: str, arguments: tuple[Any, ...]) -> None:
@@ -103,8 +107,9 @@ def _on_event(events: set[str], event: str, arguments: tuple[Any, ...]) -> None:
         _note(path, frame, is_written=is_written, edits=int(not arguments[2] & os.O_RDWR))
     elif event == "sqlite3.connect":
         _note(urlsplit(path).path if path.startswith("file:") else path, frame, edits=0)
-    elif event == "os.rename":
-        _note(path, frame, is_written=True)
+    elif event in ("os.rename", "os.mkdir"):
+        if event == "os.rename" or not os.path.lexists(path):
+            _note(path, frame, is_written=True)
     elif (
         frame and "importlib" not in str(frame.f_globals.get("__name__")) and Path(path).absolute() not in list_roots()
     ):
@@ -121,6 +126,13 @@ def _on_call(code: CodeType, offset: int, function: Any, first: object) -> objec
     for file in files:
         _note(os.fsdecode(file), sys._getframe().f_back, edits=0)
     return None
+
+
+def _on_question(code: CodeType, offset: int) -> None:
+    """Note a file that is asked for and missing, since it would be read once it is there."""
+    frame = sys._getframe(1)
+    if isinstance(path := frame.f_locals["path"], str | bytes | PurePath) and not os.path.lexists(path):
+        _note(os.fsdecode(path), frame, edits=0)
 
 
 def _is_library(module: str) -> bool:
