@@ -25,8 +25,9 @@ A3C: Final = "A3C"
 IMPALA: Final = "IMPALA"
 NEEDS_VECTORS: Final = f"spec.algorithm: {GALA_MB} needs observations without images"
 TOO_FEW_STEPS: Final = f"spec.totalSteps is too small for {GALA_PPO}"
+SECOND_CHOICE: Final = GALA_SAC
 REASONS_FOR_SAC: Final = {NEEDS_VECTORS: "the observations have images", TOO_FEW_STEPS: TOO_FEW_STEPS}
-"""By the start of a worker's refusal, the reason why a run that names no algorithm starts over with GALA-SAC."""
+"""By the start of a worker's refusal, why a run that names no algorithm starts over with the second choice."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.gpu, pytest.mark.slow, pytest.mark.usefixtures("gpu_pr
 def test_only_an_environment_on_the_gpu_is_reported(name, device, tmp_path):
     with pytest.MonkeyPatch.context() as monkeypatch:
         monkeypatch.setattr(
-            "gala_worker.learner.worker.check_in_subprocess", lambda spec, rank: None
+            "gala_worker.learner.worker.check_in_subprocess", lambda spec, rank, **_: None
         )  # it takes seconds on a GPU
         harness = WorkerHarness(tmp_path, monkeypatch)
         environment = {"id": name, "simulators": 2, "kwargs": {"device": device}}

@@ -26,7 +26,7 @@ def train(folder: Path, *, in_cluster=False, worker=None, **fields):
     folder.mkdir(exist_ok=True)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(device, "_selection", device.DeviceSelection())
-        patch.setattr("gala_worker.learner.worker.check_in_subprocess", lambda spec, rank: None)
+        patch.setattr("gala_worker.learner.worker.check_in_subprocess", lambda spec, rank, **_: None)
         patch.setattr(Worker, "_hand_over", lambda *_: None)  # a pod would wait to be collected
         harness = WorkerHarness(folder, patch)
         fields = {"totalSteps": 80, "hyperparameters": {"rolloutLength": 5}} | fields

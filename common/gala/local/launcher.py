@@ -19,7 +19,7 @@ from typing import Any, Final
 from rich.console import Console
 
 from gala import names
-from gala.algorithms import GALA_SAC, REASONS_FOR_SAC
+from gala.algorithms import REASONS_FOR_SAC, SECOND_CHOICE
 from gala.code import activation
 from gala.display import remarks
 from gala.display.console import Display, create_console, print_line
@@ -66,9 +66,9 @@ def start(run: GalaRun, **options: Any) -> int:
             raise
     print_line(
         options.get("console") or create_console(),
-        f"{reasons[0]}, so the run gets {GALA_SAC}; spec.algorithm overrides that",
+        f"{reasons[0]}, so the run gets {SECOND_CHOICE}; spec.algorithm overrides that",
     )
-    return launch(with_algorithm(run, GALA_SAC), **options)
+    return launch(with_algorithm(run, SECOND_CHOICE), **options)
 
 
 def launch(

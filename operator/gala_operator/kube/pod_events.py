@@ -67,8 +67,8 @@ class PodEvents:
         self, key: Key, pods: Collection[ObservedPod], now: datetime, children: Iterable[ObservedChild] = ()
     ) -> datetime | None:
         """Read one object's Events if that is due. Return the time for the run's next reconcile, if it needs one."""
-        unplaced = {pod.name for pod in pods if pod.is_live and pod.node is None and not pod.gates}
-        claims = {each.uid: each.created or now for each in children if each.is_empty and each.name in unplaced}
+        unplaced = {pod.name: pod.created for pod in pods if pod.phase == "Pending" and not (pod.node or pod.gates)}
+        claims = {each.uid: unplaced[each.name] for each in children if each.is_empty and each.name in unplaced}
         preparing = {pod.uid: pod.scheduled or pod.created for pod in pods if pod.is_preparing} | claims
         if not preparing:
             self.forget(key)

@@ -21,7 +21,7 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from gala import names
-from gala.algorithms import GALA_SAC, REASONS_FOR_SAC
+from gala.algorithms import REASONS_FOR_SAC, SECOND_CHOICE
 from gala.crd.status_schema import RunStatus
 from gala.errors import SpecError
 from gala.placement import pods
@@ -148,8 +148,8 @@ def _has_reason_for_sac(ctx: ReconcileContext) -> bool:
 
 def _start_over_with_sac(ctx: ReconcileContext) -> Actions:
     """Record the algorithm, and then replace the plan and the pods. At a new epoch, learners would wait for a state."""
-    if ctx.spec.algorithm != GALA_SAC:
-        return Actions(status=(ctx.recorded | RunStatus(algorithm=GALA_SAC)).to_json(), requeue_at=ctx.now)
+    if ctx.spec.algorithm != SECOND_CHOICE:
+        return Actions(status=(ctx.recorded | RunStatus(algorithm=SECOND_CHOICE)).to_json(), requeue_at=ctx.now)
     plan = build_plan_config_map(ctx.document, ctx.run, replace(ctx.plan, epoch=ctx.recorded.epoch or 0))
     return Actions(apply=(plan,), delete=plan_deletions(ctx.pods.values()), status=ctx.run.status)
 

@@ -51,7 +51,7 @@ def test_pods_are_read_in_turn_and_seldom_and_a_refusal_is_no_error():
 
 
 def test_the_latest_event_of_a_claim_is_read_while_its_pod_has_no_node():
-    cluster, pods = FakeCluster(), (replace(PODS[0], waiting_reason=None, scheduled=None, node=None),)
+    cluster, pods = FakeCluster(), (replace(PODS[0], waiting_reason=None, scheduled=None, node=None, created=START),)
     about = {"kind": "Event", "metadata": {"name": "e", "namespace": "lab"}, "involvedObject": {"uid": "claim"}}
     cluster.put(event(0, "Normal", "ExternalProvisioning") | about)
     claim = replace(

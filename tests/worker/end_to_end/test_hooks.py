@@ -154,7 +154,7 @@ def test_in_a_cluster_each_learner_reports_itself_and_the_results_pod_ends_the_r
     for name in ("TMPDIR", "WANDB_DATA_DIR", "WANDB_CACHE_DIR", "WANDB_CONFIG_DIR"):
         monkeypatch.setenv(name, str(tmp_path))
     monkeypatch.setattr(trackers, "STOP_SECONDS", 120.0)  # the learner is done before its client is imported
-    monkeypatch.setattr(worker, "check_in_subprocess", lambda spec, rank: None)
+    monkeypatch.setattr(worker, "check_in_subprocess", lambda spec, rank, **_: None)
     harness = WorkerHarness(tmp_path, monkeypatch)
     tracking = {"wandb": {}, "mlflow": {}}  # MLflow has no address, which must not matter to the rest
     made = harness.write_plan(learners=1, totalSteps=10, evaluation={"episodes": 1}, tracking=tracking)

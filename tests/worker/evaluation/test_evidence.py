@@ -107,7 +107,7 @@ def test_a_new_policys_first_returns_are_no_disasters():
     tally.add([episode(return_=-900.0)], 0.4)
     tally.add([episode(return_=1.0)], 0.6)
     assert mishaps.add_up([tally.to_json()]).items() >= {"episodes": 2, "rankedEpisodes": 1}.items()
-    assert mishaps.add_up([tally.to_json()])["lowestReturns"] == [1]
+    assert mishaps.add_up([tally.to_json()])["lowestReturns"] == []
 
 
 @pytest.mark.parametrize("key", ["broken", "steps", "excess", "worst"])

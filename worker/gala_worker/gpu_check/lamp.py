@@ -66,6 +66,9 @@ class Lamps:
         ended = torch.full_like(rewards, self._steps % EPISODE_STEPS == 0, dtype=torch.bool)
         return self._sides, rewards, ended, torch.zeros_like(ended), {}
 
+    def close(self) -> None:
+        """Do nothing."""
+
 
 class Eye(nn.Module):
     """An encoder of the lamp's images, which moves itself to the GPU as the loaders of many pretrained models do."""

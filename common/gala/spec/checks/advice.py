@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from gala import names
-from gala.algorithms import ALGORITHMS, GALA_PPO, GALA_SAC
+from gala.algorithms import ALGORITHMS, GALA_PPO, SECOND_CHOICE
 from gala.errors import SpecError
 from gala.spec.batch import FIELD, derive_batch
 from gala.spec.checks.former_defaults import with_algorithm
@@ -59,7 +59,7 @@ def prefers_sac(run: GalaRun) -> bool:
     if spec.algorithm != GALA_PPO or is_tuned or spec.policy.pretrained or not _describe_few_updates(spec):
         return False
     with suppress(SpecError):
-        return len(describe_unused_fields(with_algorithm(run, GALA_SAC).spec)) <= len(describe_unused_fields(spec))
+        return len(describe_unused_fields(with_algorithm(run, SECOND_CHOICE).spec)) <= len(describe_unused_fields(spec))
     return False
 
 
@@ -84,7 +84,7 @@ def _describe_few_updates(spec: RunSpec) -> str:
         remedy += " together with the number of simulators" * (batch.rollout_length <= MIN_DERIVED_ROLLOUT)
     elif fewer and traits.update == "PPO":
         remedy += "; with totalSimulators in place of simulators, more learners keep the updates"
-    remedy += f"; with continuous actions, {GALA_SAC} needs far fewer steps" * (traits.update == "PPO")
+    remedy += f"; with continuous actions, {SECOND_CHOICE} needs far fewer steps" * (traits.update == "PPO")
     return (
         f"spec.totalSteps: {spec.total_steps:,} steps leave each learner {updates} update{'s' * (updates > 1)}, too few"
         f" for most tasks; raise it to {least * size:,} or more, or {remedy}"

@@ -10,7 +10,7 @@ import json
 from collections.abc import Iterable
 from typing import Final
 
-from gala.algorithms import ALGORITHMS, GALA_A2C, GALA_PPO, GALA_SAC
+from gala.algorithms import ALGORITHMS, GALA_A2C, GALA_PPO, SECOND_CHOICE
 from gala.spec.defaults import choose_defaults
 from gala.spec.parsing import loader
 from gala.spec.run import GalaRun, RunSpec, parse
@@ -68,7 +68,7 @@ def keep_former_defaults(run: GalaRun, started: RunSpec) -> GalaRun:
 
     Raises: SpecError if the document's other fields do not allow them.
     """
-    has_switched = (run.spec.algorithm, started.algorithm) == (GALA_PPO, GALA_SAC)
+    has_switched = (run.spec.algorithm, started.algorithm) == (GALA_PPO, SECOND_CHOICE)
     if (run.spec.environment.corrected or has_switched) and "algorithm" not in run.spec.model_fields_set:
         run = with_algorithm(run, started.algorithm)
     spec = _keep_former_fields(run, started)

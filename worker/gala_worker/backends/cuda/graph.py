@@ -15,7 +15,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
 from typing import Any, Final
@@ -119,21 +119,26 @@ class GraphedStep:
         return map_arguments(_copy, self._run(inputs))
 
     def _capture(self, key: Hashable, inputs: FixedInputs, state: list[Tensor]) -> None:
-        graph, other = torch.cuda.CUDAGraph(), next(iter(self._variants.values()), None)
-        try:
-            if self._generator is not None and torch.__version__ < "2.16":  # later ones find it themselves
-                graph.register_generator_state(self._generator)
-            with _on_capture_stream(self._device):
-                # Variants share their memory, since outputs are copied at once. Other threads go on using the GPU.
-                graph.capture_begin(None if other is None else other.graph.pool(), capture_error_mode="thread_local")
-                try:
-                    outputs = self._run(inputs)
-                finally:
-                    graph.capture_end()
+        other = next(iter(self._variants.values()), None)
+        try:  # variants share their memory, since outputs are copied at once
+            graph, outputs = self._record(lambda: self._run(inputs), other and other.graph.pool())
         except Exception as error:  # a user's network may raise anything
             self._give_up(f"{self._name} could not be captured: {str(error).partition('\n')[0][:200]}")
+            with suppress(RuntimeError):  # torch 2.11's generators refuse all draws until a capture has succeeded
+                self._record(lambda: torch.ones(1, device=self._device), None)
         else:
             self._variants[key] = _Variant(inputs, graph, outputs, state)
+
+    def _record(self, function: Callable[[], Any], pool: Any) -> tuple[torch.cuda.CUDAGraph, Any]:
+        graph = torch.cuda.CUDAGraph()
+        if self._generator is not None and torch.__version__ < "2.16":  # later ones find it themselves
+            graph.register_generator_state(self._generator)
+        with _on_capture_stream(self._device):
+            graph.capture_begin(pool, capture_error_mode="thread_local")  # other threads go on using the GPU
+            try:
+                return graph, function()
+            finally:
+                graph.capture_end()
 
     def _compare(self, variant: _Variant, values: Sequence[Tensor | float]) -> bool:
         """Return whether a replay changes and returns the same bits as an eager call. The state stays as it is."""
