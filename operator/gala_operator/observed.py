@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -27,6 +28,8 @@ NODE_ENDINGS: Final = frozenset(
     ["DeletionByPodGC", "DeletionByTaintManager", "NodeLost", "NodeShutdown", "Shutdown", "Terminated"]
 )
 """Kubernetes's reasons for a pod that it ended because its node was deleted, unresponsive or shut down."""
+_OF_CLAIMS: Final = re.compile(r"unbound .*PersistentVolumeClaims|binding volumes|available persistent volumes")
+"""Matches the scheduler's messages about a claim without a volume."""
 ANNOTATION_RELEASED: Final = f"{names.GROUP}/released"
 """On a claim without an owner: it is the user's, and no restored run adopts it. Users may set it too."""
 ANNOTATION_CLAIMS_BY_DEFAULT: Final = f"{names.GROUP}/claims-by-default"
@@ -285,6 +288,11 @@ class ObservedChild:
     """For a claim: it has no volume, and no source to fill one from."""
     event: str | None = None
     """For such a claim: the reason and message of its latest Event, once that has been read."""
+
+    def delays(self, pod: ObservedPod) -> bool:
+        """Return whether this is a claim without a volume, and its pod waits for that rather than for room."""
+        is_awaited = self.node is not None or _OF_CLAIMS.search(pod.scheduling_problem or "") is not None
+        return self.is_empty and self.name == pod.name and pod.node is None and is_awaited
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -67,8 +67,8 @@ class PodEvents:
         self, key: Key, pods: Collection[ObservedPod], now: datetime, children: Iterable[ObservedChild] = ()
     ) -> datetime | None:
         """Read one object's Events if that is due. Return the time for the run's next reconcile, if it needs one."""
-        unplaced = {pod.name: pod.created for pod in pods if pod.phase == "Pending" and not (pod.node or pod.gates)}
-        claims = {each.uid: unplaced[each.name] for each in children if each.is_empty and each.name in unplaced}
+        named = {pod.name: pod for pod in pods}
+        claims = {it.uid: pod.created for it in children if (pod := named.get(it.name)) and it.delays(pod)}
         preparing = {pod.uid: pod.scheduled or pod.created for pod in pods if pod.is_preparing} | claims
         if not preparing:
             self.forget(key)

@@ -55,7 +55,7 @@ def test_the_latest_event_of_a_claim_is_read_while_its_pod_has_no_node():
     about = {"kind": "Event", "metadata": {"name": "e", "namespace": "lab"}, "involvedObject": {"uid": "claim"}}
     cluster.put(event(0, "Normal", "ExternalProvisioning") | about)
     claim = replace(
-        parse_child("PersistentVolumeClaim", {"metadata": {"name": pods[0].name, "uid": "claim"}}), created=START
+        parse_child("PersistentVolumeClaim", {"metadata": {"name": pods[0].name, "uid": "claim"}}), node="a"
     )
     reader = PodEvents(cluster)
     asyncio.run(reader.refresh(KEY, pods, START + timedelta(seconds=10), [claim]))

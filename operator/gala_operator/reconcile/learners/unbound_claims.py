@@ -6,7 +6,6 @@ class shows that there is none.
 
 from __future__ import annotations
 
-import re
 from dataclasses import replace
 from datetime import timedelta
 from typing import Final
@@ -22,8 +21,6 @@ from gala_operator.reconcile.learners import copies
 
 PATIENCE: Final = timedelta(seconds=40)
 """The age at which a claim is reported if its pod waits for its volume. A cloud's disk takes some seconds."""
-_OF_CLAIMS: Final = re.compile(r"unbound .*PersistentVolumeClaims|binding volumes|available persistent volumes")
-"""Matches the scheduler's messages about a claim without a volume."""
 
 
 def assess_claims(ctx: ReconcileContext, losses: NodeLosses) -> NodeLosses:
@@ -45,7 +42,7 @@ def assess_claims(ctx: ReconcileContext, losses: NodeLosses) -> NodeLosses:
             problems[claim.name] = PodProblem(reason=NO_STORAGE_CLASS, message=message)
         elif pod is None or pod.deleting:
             continue
-        elif is_unbound and (claim.node is not None or _OF_CLAIMS.search(pod.scheduling_problem or "")):
+        elif claim.delays(pod):
             if ctx.now < (at := (claim.created or pod.created) + PATIENCE):
                 due.append(at)
             else:
