@@ -127,6 +127,7 @@ def test_one_rank_needs_no_group_and_records_its_gradient(ranks, tmp_path):
 @pytest.mark.slow
 def test_an_update_keeps_its_steps_and_optimiser_steps_when_the_run_is_scaled(ranks):
     ports, hyper = free_ports(2), {"algorithm": "PPO", "stepsPerUpdate": 64 * SIMULATORS, "epochs": 1, "minibatches": 4}
+    hyper["discount"] = 0.5  # so that a shorter rollout cuts off no reward
     first = ranks(make_plan(ports[:1], **hyper), 0)
 
     def check_update(*all_ranks):
@@ -138,7 +139,7 @@ def test_an_update_keeps_its_steps_and_optimiser_steps_when_the_run_is_scaled(ra
 
     check_update(first)
     first.algorithm.set_plan(both := make_plan(ports, epoch=1, **hyper))
-    train((first, second := ranks(both, 1)), 2)  # a new rank's rollout is long until it has seen dense rewards
+    train((first, second := ranks(both, 1)), 2)
     check_update(first, second)
     second.close()
     first.algorithm.set_plan(make_plan(ports[:1], epoch=2, **hyper))
