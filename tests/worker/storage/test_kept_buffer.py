@@ -18,6 +18,7 @@ from gala_worker.learner import loop
 from gala_worker.learner.worker import Worker
 from gala_worker.storage import learner as stored_learner
 from gala_worker.system.config import WorkerConfig
+from gala_worker.system.identity import reads
 from gala_worker.training import checkpoint_manager
 from gala_worker.training.checks import memory_check
 from replay_parts import DIAL, count_steps, read_parts
@@ -33,6 +34,7 @@ class Lone(WorkerHarness):
     def __init__(self, folder, monkeypatch):
         super().__init__(folder, monkeypatch)
         conventions.mark_new_run(folder)
+        monkeypatch.setattr(reads, "_found", {})  # earlier tests' simulators have run in this process
         monkeypatch.syspath_prepend(Path(__file__).parents[2] / "support/environments")
         self.spec = DIAL | {"learners": 1, "checkpoint": {"everySteps": 32}}
 

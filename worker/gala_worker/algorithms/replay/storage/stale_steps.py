@@ -20,7 +20,7 @@ class StaleSteps:
 
     def __init__(self, sources: CodeRecord, drops: bool | None, *, is_recorded: bool = False) -> None:
         """`drops` is `FIELD`. If the parts' run `is_recorded`, their rewards are the environment's own."""
-        self._names = {name for name in sources.read() if not name.startswith("package ")}
+        self._names = {name for name, text in sources.read().items() if text and not name.startswith("package ")}
         self._sources, self._drops, self._callbacks = sources, drops, sources.read_callbacks()
         self._roles = set[str]().union(*sources.roles.values()) - ({"rewards"} if is_recorded else set()) | {
             "simulators"
