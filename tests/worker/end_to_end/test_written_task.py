@@ -112,7 +112,7 @@ def test_the_score_of_a_gamble_at_long_odds_covers_its_worth(tmp_path, seed):
 
 
 def test_a_small_budget_is_enough_with_sac(tmp_path, capsys):
-    run = train(tmp_path, "Mixer", 2000)
+    run = gala.train(environment="written_tasks:Mixer", total_steps=2000, output=tmp_path)
     assert "spec.totalSteps is too small for GALA-PPO, so the run gets GALA-SAC" in "".join(capsys.readouterr())
     assert run.score > -0.2
     assert not read_card(run).get("notices")
