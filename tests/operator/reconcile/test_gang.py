@@ -220,3 +220,13 @@ def test_a_run_gives_up_its_claims_with_its_pods_unless_it_has_trained(scene, st
     assert deleted(actions) == ["pong-0", "pong-2"]
     assert sorted(each.name for each in actions.delete_claims) == ["pong-0", "pong-2"] * (not steps)
     assert not [each for each in actions.apply if each["kind"] == "PersistentVolumeClaim"]
+
+
+def test_a_run_keeps_its_bound_claims_while_no_learner_has_shown_them_to_be_blank(scene):
+    run = scene(algorithm="PPO")
+    step(run)
+    run.pod(0, **PENDING, node="a")
+    step(run, 1)
+    step(run, 600)
+    actions = step(run, 1)
+    assert (deleted(actions), actions.delete_claims) == (["pong-0"], ())
